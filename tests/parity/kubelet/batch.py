@@ -21,7 +21,7 @@ from control_plane.client import config, informer, rest
 from control_plane.lib.grpc.server import Server
 from tests.parity import implementations
 from tests.parity.api_server import ApiServer, api_server
-from tests.parity.kubelet import accepted, csi_driver, node, observations, pod_features
+from tests.parity.kubelet import accepted, csi_driver, node, observations, pod_features, volume_features
 from tests.parity.kubelet.runtime import PodRecord, Runtime
 from tests.parity.kubelet.scenarios import NAMESPACE, NODE, NODE_IP, PROBE_PORT, Scenario, container
 
@@ -48,8 +48,14 @@ class Batch:
         self._kubelet = kubelet
         self._records = {scenario.pod_name: PodRecord(scenario) for scenario in scenarios}
         self._runtime = Runtime(self._records, node.ROOT_DIRECTORY)
-        self._driver_socket = str(node.ROOT_DIRECTORY / "plugins_registry" / "csi.sock")
-        self._driver = csi_driver.CsiDriver(self._records, self._driver_socket)
+        self._drivers = [
+            csi_driver.CsiDriver(
+                self._records, str(node.ROOT_DIRECTORY / "plugins_registry" / f"{name}.sock"), name
+            )
+            for name in csi_driver.DRIVERS
+        ]
+        self._claims = informer.Informer(client, resources.PERSISTENT_VOLUME_CLAIMS)
+        self._nodes = informer.Informer(client, resources.NODES)
         #: The latest version of each pod, including deleted ones.
         self._pods: dict[str, Any] = {}
         self._deleted: set[str] = set()
@@ -92,18 +98,23 @@ class Batch:
 
     async def _start_services(self) -> None:
         await Server(self._runtime.methods()).start(node.RUNTIME_SOCKET)
-        await Server(self._driver.methods()).start(self._driver_socket)
+        for driver in self._drivers:
+            await Server(driver.methods()).start(driver.socket)
         self._probe_server = await asyncio.start_server(self._serve_http, "0.0.0.0", PROBE_PORT, backlog=1000)
         await self._client.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, NAMESPACE)
-        driver = {"metadata": {"name": csi_driver.NAME}, "spec": {"attachRequired": False}}
-        await self._client.create(resources.CSI_DRIVERS, driver)
+        for name, (spec, _) in csi_driver.DRIVERS.items():
+            await self._client.create(resources.CSI_DRIVERS, {"metadata": {"name": name}, "spec": spec})
+        await self._client.create(resources.STORAGE_CLASSES, volume_features.STORAGE_CLASS)
+        await self._client.create(resources.SECRETS, volume_features.SECRET, NAMESPACE)
         for resource, body in pod_features.OBJECTS.items():
             await self._client.create(_OBJECT_RESOURCES[resource], body, NAMESPACE)
         pods, events = (informer.Informer(self._client, kind) for kind in (resources.PODS, resources.EVENTS))
         pods.on_change(lambda pod: self._pods.update({meta.name_of(pod): pod}))
         pods.add_handler(on_delete=lambda pod: self._deleted.add(meta.name_of(pod)))
         events.add_handler(on_add=lambda event: self._events[event["involvedObject"]["name"]].append(event))
-        self._watches = [asyncio.create_task(source.run()) for source in (pods, events)]
+        self._watches = [
+            asyncio.create_task(source.run()) for source in (pods, events, self._claims, self._nodes)
+        ]
 
     async def _serve_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Responds to probes and hooks. They succeed only if they were sent to an address of their pod."""
@@ -121,9 +132,10 @@ class Batch:
 
     async def _start_kubelet(self) -> None:
         """Starts the kubelet, and waits until it runs a new pod, so that it has also seen the older ones."""
-        self._driver.registered = False
+        for driver in self._drivers:
+            driver.registered = False
         await self._kubelet.start()
-        await self._until(lambda: self._driver.registered)
+        await self._until(lambda: all(driver.registered for driver in self._drivers))
         marker = Scenario(f"marker-{len(self._records)}", {"containers": [container()]})
         self._records[marker.name] = PodRecord(marker)
         await self._create_pod(marker)
@@ -143,7 +155,7 @@ class Batch:
     async def _create_pods(self) -> None:
         for scenario in self._scenarios:
             if scenario.volume is not None:
-                await self._create_volume(scenario)
+                await volume_features.create_volume(self._client, scenario)
         for scenario in self._scenarios:
             await self._create_pod(scenario)
         for scenario in self._scenarios:
@@ -164,23 +176,6 @@ class Batch:
         else:
             await self._client.create(resources.PODS, pod)
 
-    async def _create_volume(self, scenario: Scenario) -> None:
-        name, modes, size = scenario.name, ["ReadWriteOnce"], {"storage": "1Mi"}
-        claim_spec = {"accessModes": modes, "resources": {"requests": size}, "volumeName": name}
-        claim = await self._client.create(
-            resources.PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": name}, "spec": claim_spec}, NAMESPACE
-        )
-        volume_spec = {
-            "accessModes": modes,
-            "capacity": size,
-            "csi": {"driver": csi_driver.NAME, "volumeHandle": name},
-            "claimRef": {"namespace": NAMESPACE, "name": name, "uid": meta.uid_of(claim)},
-        }
-        metadata = {"name": name, "annotations": scenario.volume}
-        await self._client.create(resources.PERSISTENT_VOLUMES, {"metadata": metadata, "spec": volume_spec})
-        bound = {**claim, "status": {"phase": "Bound", "capacity": size}}
-        await self._client.update_status(resources.PERSISTENT_VOLUME_CLAIMS, bound)
-
     async def _patch(self, scenario: Scenario, patch: object, subresource: str = "") -> None:
         await self._client.patch(
             resources.PODS,
@@ -194,6 +189,10 @@ class Batch:
     async def _inject(self, scenarios: list[Scenario]) -> None:
         for scenario in scenarios:
             self._runtime.inject(self._records[scenario.pod_name])
+            if scenario.storage and scenario.storage.expanded == "fault":
+                await volume_features.expand_volume(self._client, scenario.name)
+                # Kubelets look at a PVC when they sync its pod.
+                await self._patch(scenario, {"metadata": {"annotations": {"expanded": "true"}}})
             if scenario.fault == "deadline":
                 await self._patch(scenario, {"spec": {"activeDeadlineSeconds": 1}})
             if (
@@ -229,6 +228,9 @@ class Batch:
             observed |= observations.normalized_pod_status(record, self._pods.get(name, {}))
         if stage == "start" and scenario.compares_config:
             observed |= observations.normalized_runtime_config(record)
+        if scenario.storage is not None:
+            claim, node_object = self._claims.lister.get(name, NAMESPACE), self._nodes.lister.get(NODE)
+            observed |= observations.normalized_volume(record, claim or {}, node_object or {})
         return {f"{stage}.{key}": text for key, text in observed.items() if text}
 
     def _is_expected(self, stage: str, scenario: Scenario, observed: dict[str, str]) -> bool:

@@ -45,6 +45,8 @@ def format_calls(record: PodRecord, since: int) -> str:
 
 def format_event_reasons(record: PodRecord, pod_events: Iterable[dict[str, Any]]) -> str:
     ignored = {reason for reason, faults in _RACY_EVENTS.items() if record.scenario.fault not in faults}
+    if record.scenario.storage is not None and not record.sandbox_config:
+        ignored.discard("FailedMount")
     reasons = {
         event["reason"] + "".join(re.findall(r"\{.*\}", event["involvedObject"].get("fieldPath", "")))
         for event in pod_events
@@ -106,6 +108,23 @@ def normalized_runtime_config(record: PodRecord) -> dict[str, str]:
         for key, text in _flatten(observed, "config")
         if (key[-18:], text) != ("usernsOptions.mode", "NODE")
     }
+
+
+def normalized_volume(record: PodRecord, claim: dict[str, Any], node: dict[str, Any]) -> dict[str, str]:
+    """Returns the first request of each CSI call, the PVC's status, and whether the Node lists the volume."""
+    status = claim.get("status") or {}
+    in_use = (node.get("status") or {}).get("volumesInUse") or ()
+    observed = {
+        "claim": _join_nonempty(
+            (status.get("capacity") or {}).get("storage"),
+            (status.get("allocatedResourceStatuses") or {}).get("storage"),
+            *sorted(condition["type"] for condition in status.get("conditions", ())),
+        ),
+        "inUse": _join_nonempty(*(name for name in in_use if name.endswith(f"^{record.scenario.name}"))),
+    }
+    for call, request in record.csi_requests.items():
+        observed[call] = _mask_variable_parts(json.dumps(MessageToDict(request), sort_keys=True))
+    return observed
 
 
 def _flatten(value: Any, path: str) -> Iterator[tuple[str, str]]:

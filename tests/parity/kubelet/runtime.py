@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -35,6 +36,9 @@ class PodRecord:
     sandbox_config: cri.PodSandboxConfig | None = None
     container_configs: dict[str, cri.ContainerConfig] = field(default_factory=dict)
     hosts_file: str = ""
+    #: The first request of each CSI call, and how often it was made.
+    csi_requests: dict[str, Any] = field(default_factory=dict)
+    csi_attempts: Counter[str] = field(default_factory=Counter)
     fault_used: bool = False
     target_starts: int = 0
 

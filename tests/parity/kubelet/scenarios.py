@@ -43,6 +43,21 @@ DELETIONS = ("graceful", "forced", "missed", "orphaned")
 
 
 @dataclass(frozen=True)
+class Storage:
+    """How a scenario's CSI volume differs from the plain one. See ``volume_features``."""
+
+    driver: str = "scripted.csi.test"
+    #: Fields of the PV's spec, and of its ``csi`` source.
+    spec: dict[str, Any] = field(default_factory=dict)
+    source: dict[str, Any] = field(default_factory=dict)
+    #: By call, the gRPC codes with which it fails in turn. A last entry "..." repeats the one before it.
+    errors: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    #: When the volume has been expanded and waits for the node: "start" or "fault".
+    expanded: str = ""
+    bound: bool = True
+
+
+@dataclass(frozen=True)
 class Scenario:
     name: str
     spec: dict[str, Any]
@@ -57,6 +72,8 @@ class Scenario:
     static: bool = False
     #: Whether the configurations that the runtime receives are part of the outcome.
     compares_config: bool = False
+    #: If it is set, the CSI driver's requests and the PVC's status are part of the outcome.
+    storage: Storage | None = None
 
     @property
     def pod_name(self) -> str:

@@ -8,15 +8,29 @@ from collections import Counter
 from pathlib import Path
 
 from tests.parity import differences, outcomes
-from tests.parity.kubelet import accepted, harness, pod_features, scenarios
+from tests.parity.kubelet import accepted, harness, pod_features, scenarios, volume_features
 
 RECORDING = Path(__file__).with_name("upstream.json")
-ALL = {scenario.name: scenario for scenario in (*scenarios.lifecycle_scenarios(), *pod_features.scenarios())}
+ALL = {
+    scenario.name: scenario
+    for scenario in (
+        *scenarios.lifecycle_scenarios(),
+        *pod_features.scenarios(),
+        *volume_features.scenarios(),
+    )
+}
 _ALWAYS_SAMPLED = (
     "never-only-lost-no",
     "never-only-unknown-during",
     "never-only-exit-0-after",
     "always-init-unknown-no",
+    "csi-attached-restart",
+    "csi-block-stage-fails",
+    "csi-expands-online",
+    "csi-expansion-internal-start",
+    "csi-inline",
+    "csi-publish-uncertain",
+    "csi-unstage-recovers",
     "dns-many-servers",
     "environment",
     "groups",

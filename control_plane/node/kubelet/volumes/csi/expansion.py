@@ -82,8 +82,9 @@ def needs_node_expansion(claim: meta.Object, volume: meta.Object, expanded_size:
 def status_with_resize_state(
     claim: meta.Object, state: str, condition: meta.Object | None = None
 ) -> meta.Object:
-    """Returns the PVC's status with a new resize state, and ``condition`` replacing older resize
-    conditions.
+    """Returns the PVC's status with a new resize state and ``condition``.
+
+    An empty state ends the resize, and removes all its conditions.
     """
     status = dict(claim.get("status") or {})
     states = {key: value for key, value in (status.pop("allocatedResourceStatuses", None) or {}).items()}
@@ -93,10 +94,11 @@ def status_with_resize_state(
     if states:
         status["allocatedResourceStatuses"] = states
     if condition is not None or not state:
+        replaced_types = {condition["type"]} if condition and state else _RESIZE_CONDITION_TYPES
         other_conditions = [
             existing_condition
             for existing_condition in status.get("conditions") or ()
-            if existing_condition["type"] not in _RESIZE_CONDITION_TYPES
+            if existing_condition["type"] not in replaced_types
         ]
         status["conditions"] = [*other_conditions, *([condition] if condition else [])]
     return status
@@ -169,7 +171,7 @@ class Expander:
             if not was_expanded and has_resize_status:
                 raise VolumeError("NodeExpand is not supported by the CSI driver")
         except (client.DriverError, VolumeError) as error:
-            if isinstance(error, client.DriverError) and error.is_final:
+            if isinstance(error, client.DriverError):
                 await self._record_expansion_failure(claim, target, size, error)
             if target.path in self._not_in_use_paths:
                 return  # The driver expands only unused volumes, which must not keep the pod from starting.
