@@ -9,6 +9,7 @@ from typing import Any
 
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import gateway_api, kinds
+from control_plane.lib.gateway.nginx.options import PREFIX
 from control_plane.lib.tls import certificates
 
 _BY_KIND = {kind.kind: kind for kind in kinds.ALL}
@@ -52,6 +53,33 @@ def rule(*services: str | Object, path: str = "/", kind: str = "PathPrefix", **e
         {"name": service, "port": 80} if isinstance(service, str) else service for service in services
     ]
     return {"matches": matches, "backendRefs": references, **extra}
+
+
+def ingress(
+    name: str,
+    host: str,
+    paths: Mapping[str, str],
+    *,
+    path_type: str = "Prefix",
+    namespace: str = "default",
+    age: int = 0,
+    **annotations: str,
+) -> Object:
+    """An Ingress with a Service for each path. ``use_regex`` stands for ingress-nginx's ``use-regex``."""
+    entries = [
+        {
+            "path": path,
+            "pathType": path_type,
+            "backend": {"service": {"name": service, "port": {"number": 80}}},
+        }
+        for path, service in paths.items()
+    ]
+    spec = {"ingressClassName": "kubeforge", "rules": [{"host": host, "http": {"paths": entries}}]}
+    item = build_object("Ingress", name, spec, namespace=namespace, age=age)
+    item["metadata"]["annotations"] = {
+        PREFIX + key.replace("_", "-"): value for key, value in annotations.items()
+    }
+    return item
 
 
 def create_ca(name: str = "authority") -> certificates.CertificateAuthority:

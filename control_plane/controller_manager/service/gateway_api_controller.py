@@ -163,7 +163,8 @@ class GatewayApiController:
         await self._grant_certificate_access(secrets, config_maps)
         services = {key_of(svc): svc for svc in cast("list[Object]", self._service_informer.lister.list())}
         is_balanced = self._gateway_mode == "load-balancer"
-        plan = gateway_api.build_plan(
+        plan = await asyncio.to_thread(
+            gateway_api.build_plan,
             gateway_api.Cluster(
                 objects=objects,
                 namespaces=self._namespace_informer.lister.list(),
@@ -174,7 +175,7 @@ class GatewayApiController:
                 config_maps=self._config_map_watches.cached_objects(),
                 slices_of=lambda namespace, name: (),
                 port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
-            )
+            ),
         )
         nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())
         for verdict in plan.gateways:

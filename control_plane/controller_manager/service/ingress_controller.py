@@ -9,6 +9,7 @@ Source: ingress-nginx, internal/ingress/status (addresses).
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
@@ -185,7 +186,7 @@ class IngressController:
         elif key == SHARED_OBJECTS_KEY:
             await self._reconcile_shared_objects()
         elif key == PROBLEMS_KEY:
-            self._report_ingress_problems()
+            await self._report_ingress_problems()
         elif slash:
             await self._update_ingress_status(ObjectKey(namespace, name))
         else:
@@ -288,21 +289,20 @@ class IngressController:
             for address in (status.get("loadBalancer") or {}).get("ingress") or ()
         ]
 
-    def _report_ingress_problems(self) -> None:
+    async def _report_ingress_problems(self) -> None:
         """Records an Event for each Ingress problem that has not been reported yet."""
-        problems = ingress.compile_ingresses(
-            ingress.Cluster(
-                tuple(self._ingress_informer.lister.list()),
-                tuple(self._ingress_class_informer.lister.list()),
-                {key_of(svc): svc for svc in cast("list[Object]", self._service_informer.lister.list())},
-                {
-                    key: secret
-                    for key in self._referenced_secrets()
-                    if (secret := self._secret_informer.lister.get_by_key(key))
-                },
-                lambda namespace, name: (),
-            )
-        ).faults
+        cluster = ingress.Cluster(
+            tuple(self._ingress_informer.lister.list()),
+            tuple(self._ingress_class_informer.lister.list()),
+            {key_of(svc): svc for svc in cast("list[Object]", self._service_informer.lister.list())},
+            {
+                key: secret
+                for key in self._referenced_secrets()
+                if (secret := self._secret_informer.lister.get_by_key(key))
+            },
+            lambda namespace, name: (),
+        )
+        problems = (await asyncio.to_thread(ingress.compile_ingresses, cluster)).faults
         for problem in problems:
             if (uid_of(problem.about), problem.reason, problem.message) not in self._reported_problems:
                 self._recorder.event(problem.about, "Warning", problem.reason, problem.message)

@@ -95,8 +95,7 @@ def _header_modifier_directives(direction: str, modifier: Object) -> Iterator[st
     if direction == "request":
         names = [*(header["name"] for header in modifier.get("set") or ()), *(modifier.get("remove") or ())]
         for name in names:
-            for header_name in forwarded_headers.underscore_spellings(validated_name(name)):
-                yield f"http-request del-header {header_name}"
+            yield from forwarded_headers.removal_rules(validated_name(name))
     for operation in ("set", "add"):
         for entry in modifier.get(operation) or ():
             yield (

@@ -6,6 +6,8 @@ CGI, WSGI, Rack and PHP read ``X_Real_IP`` as ``X-Real-IP``, and PHP also ``X.Re
 from __future__ import annotations
 
 import itertools
+import re
+import shlex
 from collections.abc import Iterator
 
 #: Lower-case names that are never passed on from a client. The gateway sets some of them itself.
@@ -36,15 +38,27 @@ _TRUSTED_HEADERS = (
 )
 _MAX_HYPHENS = 3
 _SEPARATOR = "[^a-z0-9,]"
+#: NGINX drops headers whose names have any of the punctuation that HTTP allows. Underscores are separate.
+PUNCTUATION_RULES = tuple(f"http-request del-header {shlex.quote(sign)} -m sub" for sign in "!#$%&'*+.^`|~")
 
 
 def underscore_spellings(name: str) -> list[str]:
     """Returns the arguments of the ``del-header`` rules for a name's spellings with underscores."""
-    first_word, *words = name.split("-")
+    first_word, *words = re.split("[-_.]", name)
     if len(words) > _MAX_HYPHENS:
-        return ["_ -m sub"]
-    separators = list(itertools.product("-_", repeat=len(words)))[1:]
-    return [first_word + "".join(map(str.__add__, joiners, words)) for joiners in separators]
+        spellings = ["-".join((first_word, *words)), "_ -m sub"]
+    else:
+        separators = itertools.product("-_", repeat=len(words))
+        spellings = [first_word + "".join(map(str.__add__, joiners, words)) for joiners in separators]
+    return [spelling for spelling in spellings if spelling != name]
+
+
+def removal_rules(name: str) -> Iterator[str]:
+    """Yields the rules that remove a header and its usual spellings, and reject a request with another."""
+    for spelling in (name, *underscore_spellings(name)):
+        yield f"http-request del-header {spelling}"
+    if (pattern := re.sub("[-_.]", _SEPARATOR, name)) != name:
+        yield f"http-request return status 400 if {{ req.hdr_names -m reg -i '(^|,){pattern}(,|$)' }}"
 
 
 def sanitizing_rules(scheme: str, port: int) -> Iterator[str]:
@@ -61,7 +75,7 @@ def sanitizing_rules(scheme: str, port: int) -> Iterator[str]:
     for name, value in (
         ("X-Forwarded-For", "%[src]"),
         ("X-Real-IP", "%[src]"),
-        ("X-Forwarded-Host", "%[req.hdr(host)]"),
+        ("X-Forwarded-Host", "%[req.fhdr(host)]"),
         ("X-Forwarded-Proto", scheme),
         ("X-Forwarded-Scheme", scheme),
         ("X-Scheme", scheme),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import re
 from collections import Counter
@@ -10,32 +11,30 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of, namespace_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.lib.gateway import (
     backend_tls,
     client_certificates,
     gateway_conditions,
-    hosts,
     kinds,
     listener_sets,
     listeners,
     route_attachment,
+    route_budget,
     route_rules,
     server_names,
+    virtual_hosts,
 )
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States, sort_key
-from control_plane.lib.gateway.endpoint_selection import SlicesOf
+from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
 from control_plane.lib.gateway.listeners import Listener
 from control_plane.lib.gateway.model import (
     Backend,
     Certificate,
-    Choice,
     Frontend,
-    Path,
     Plan,
     Split,
-    VirtualHost,
     certificate_name,
     short_hash,
 )
@@ -51,6 +50,8 @@ LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 _OPAQUE = ("TLSRoute", "TCPRoute")
 """Route kinds that forward byte streams. BackendTLSPolicies apply only if the listener terminates TLS."""
 _STREAMS = ("passthrough", "terminate", "tcp")
+_Variant = tuple[bool, str]
+"""Whether BackendTLSPolicies apply to a route, and the client certificate for its backends."""
 
 
 class Cluster(msgspec.Struct, frozen=True):
@@ -167,7 +168,7 @@ def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[Obje
     grants = Grants(objects.get(kinds.GRANTS, ()))
     return {
         key
-        for owner, item in _listener_owners(objects)
+        for _, owner, item in _listener_owners(objects)
         for ref in _certificate_references(item)
         if (key := secret_key(owner, ref))
         and grants.allows_reference(owner.kind, owner.key.namespace, "Secret", key)
@@ -186,14 +187,16 @@ def _backend_certificate_ref(gateway: Object) -> Object | None:
     return ((gateway["spec"].get("tls") or {}).get("backend") or {}).get("clientCertificateRef")
 
 
-def _listener_owners(objects: Mapping[GroupVersionResource, list[Object]]) -> Iterable[tuple[Owner, Object]]:
-    """Yields our Gateways, and the ListenerSets of those that allow any."""
+def _listener_owners(
+    objects: Mapping[GroupVersionResource, list[Object]],
+) -> Iterable[tuple[ObjectKey, Owner, Object]]:
+    """Yields our Gateways, and the ListenerSets of those that allow any, each after its Gateway's key."""
     sets_by_gateway = listener_sets.group_by_gateway(objects.get(kinds.LISTENER_SETS, ()))
     for gateway in managed_gateways(objects):
-        yield Owner("Gateway", key_of(gateway)), gateway
+        yield key_of(gateway), Owner("Gateway", key_of(gateway)), gateway
         if listener_sets.allowed_listener_namespaces(gateway)["from"] != "None":
             for listener_set in sets_by_gateway.get(key_of(gateway), ()):
-                yield listener_sets.owner_of(listener_set), listener_set
+                yield key_of(gateway), listener_sets.owner_of(listener_set), listener_set
 
 
 def config_maps_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
@@ -221,6 +224,7 @@ class _Planner:
             cluster.config_maps,
             cluster.slices_of,
             self._backend_tls_policies,
+            backends=ServiceBackends(cluster.slices_of),
         )
         self._client_cert_validations = client_certificates.Validations(self._reference_resolver)
         self._pems_by_secret: dict[ObjectKey, bytes] = {}
@@ -231,15 +235,25 @@ class _Planner:
         self._backends: dict[str, Backend] = {}
         self._traffic_splits: dict[str, Split] = {}
         self._attached_route_counts: Counter[tuple[Owner, str]] = Counter()
-        self._route_matches: dict[tuple[int, str, str], list[route_rules.Match]] = {}
-        """Matches by port, listener hostname and route hostname."""
+        self._route_matches: dict[tuple[int, str], dict[str, list[route_rules.Match]]] = {}
+        """Matches by port and listener hostname, and then by route hostname."""
 
     def plan(self) -> Outcome:
         gateways = managed_gateways(self._cluster.objects)
         served_kinds = frozenset(route.kind for route in kinds.ROUTES if route in self._cluster.objects)
         ports = listeners.Ports(self._cluster.port_of)
+        over_budget = route_budget.refused_listener_owners(
+            _listener_owners(self._cluster.objects),
+            self._cluster.secrets,
+            shares_ports=self._cluster.port_of is None,
+        )
         reader = listeners.Reader(
-            self._reference_resolver, self._client_cert_validations, served_kinds, ports, self._pems_by_secret
+            self._reference_resolver,
+            self._client_cert_validations,
+            served_kinds,
+            ports,
+            self._pems_by_secret,
+            over_budget,
         )
         labels = {name_of(namespace): labels_of(namespace) for namespace in self._cluster.namespaces}
         by_gateway = listener_sets.group_by_gateway(self._cluster.objects.get(kinds.LISTENER_SETS, ()))
@@ -269,17 +283,11 @@ class _Planner:
                     ),
                 ]
             )
-        verdicts = [
-            RouteVerdict(route, tuple(self._attach_route(route, parents)))
-            for resource in kinds.ROUTES
-            for item in sorted(self._cluster.objects.get(resource, ()), key=sort_key)
-            if (route := {**item, "kind": resource.kind})
-            and (parents := route_attachment.resolve_parent_refs(route, by_owner, labels))
-        ]
+        verdicts = self._attach_routes(by_owner, labels)
         ca_bundles = self._backend_tls_policies.ca_bundles | self._client_cert_validations.ca_bundles
-        programmed_listeners = [
-            entry for group in by_owner.values() for entry in group if entry.is_programmed
-        ]
+        listeners_by_port: dict[int, list[Listener]] = {}
+        for entry in (entry for group in by_owner.values() for entry in group if entry.is_programmed):
+            listeners_by_port.setdefault(entry.port, []).append(entry)
         return Outcome(
             Plan(
                 backends=tuple(self._backends.values()),
@@ -288,8 +296,7 @@ class _Planner:
                     for key, pem in sorted(self._pems_by_secret.items())
                 ),
                 frontends=tuple(
-                    self._build_frontend([entry for entry in programmed_listeners if entry.port == port])
-                    for port in sorted({entry.port for entry in programmed_listeners})
+                    self._build_frontend(group) for _, group in sorted(listeners_by_port.items())
                 ),
                 splits=tuple(self._traffic_splits.values()),
                 authorities=tuple(bundle for _, bundle in sorted(ca_bundles.items())),
@@ -316,12 +323,66 @@ class _Planner:
                 reason = problem.reason if is_forbidden else "InvalidClientCertificateRef"
                 self._unresolved_refs[key] = Problem(reason, problem.message)
 
-    def _attach_route(
-        self, route: Object, parents: list[route_attachment.Parent]
-    ) -> Iterable[tuple[Object, States]]:
+    def _attach_routes(
+        self, by_owner: Mapping[Owner, Sequence[Listener]], labels: Mapping[str, Mapping[str, str]]
+    ) -> list[RouteVerdict]:
+        """Attaches the routes that fit into the budget. The others fail closed."""
+        decisions: dict[tuple[Owner, str, str], bool] = {}
+        routes = [
+            (route, parents, self._rule_variants(route, parents))
+            for resource in kinds.ROUTES
+            for item in sorted(self._cluster.objects.get(resource, ()), key=sort_key)
+            if (route := {**item, "kind": resource.kind})
+            and (parents := route_attachment.resolve_parent_refs(route, by_owner, labels, decisions))
+        ]
+        demands = [
+            route_budget.RouteDemand(
+                namespace_of(route),
+                [
+                    route_budget.Attachment(listener, names, variants[self._variant(route, listener)])
+                    for parent in parents
+                    for listener, names in parent.listeners
+                ],
+                functools.partial(_closed_rules, route),
+            )
+            for route, parents, variants in routes
+        ]
+        refusals, left_out = route_budget.admit_routes(demands)
+        verdicts = []
+        for index, (route, parents, variants) in enumerate(routes):
+            if index in refusals:
+                rules = route_rules.CompiledRoute() if index in left_out else _closed_rules(route)
+                problem = Problem("UnsupportedValue", f"the route is not served: {refusals[index]}")
+                variants.update(
+                    dict.fromkeys(variants, msgspec.structs.replace(rules, count=1, refused=[problem]))
+                )
+            verdicts.append(RouteVerdict(route, tuple(self._attach_route(route, parents, variants))))
+        return verdicts
+
+    def _variant(self, route: Object, listener: Listener | None) -> _Variant:
         by_policy = route["kind"] not in _OPAQUE
-        rules = self._build_rules(route, by_policy=by_policy)
-        rule_variants = {(by_policy, ""): rules}
+        if listener is None:
+            return by_policy, ""
+        # Traffic that a listener decrypts may be re-encrypted for the backend.
+        certificate = self._backend_client_certificates.get(listener.gateway, "")
+        return by_policy or listener.protocol == "terminate", certificate
+
+    def _rule_variants(
+        self, route: Object, parents: list[route_attachment.Parent]
+    ) -> dict[_Variant, route_rules.CompiledRoute]:
+        attached = (None, *(listener for parent in parents for listener, _ in parent.listeners))
+        return {
+            variant: self._build_rules(route, by_policy=variant[0], certificate=variant[1])
+            for variant in dict.fromkeys(self._variant(route, listener) for listener in attached)
+        }
+
+    def _attach_route(
+        self,
+        route: Object,
+        parents: list[route_attachment.Parent],
+        variants: Mapping[_Variant, route_rules.CompiledRoute],
+    ) -> Iterable[tuple[Object, States]]:
+        rules = variants[self._variant(route, None)]
         is_served = not rules.refused or len(rules.refused) < rules.count
         for parent in parents:
             states = {"Accepted": parent.accepted}
@@ -343,15 +404,7 @@ class _Planner:
             # A route that is not accepted because of its rules still answers their requests with errors.
             for listener, names in parent.listeners:
                 self._attached_route_counts[listener.owner, listener.name] += states["Accepted"].is_true
-                # Traffic that a listener decrypts may be re-encrypted for the backend.
-                variant = (
-                    by_policy or listener.protocol == "terminate",
-                    self._backend_client_certificates.get(listener.gateway, ""),
-                )
-                variant_rules = rule_variants.get(variant) or self._build_rules(
-                    route, by_policy=variant[0], certificate=variant[1]
-                )
-                rule_variants[variant] = variant_rules
+                variant_rules = variants[self._variant(route, listener)]
                 if states["Accepted"].is_true:
                     self._backend_tls_policies.record_gateway_backends(
                         listener.gateway, variant_rules.services
@@ -359,9 +412,8 @@ class _Planner:
                 self._backends |= variant_rules.backends
                 self._traffic_splits |= variant_rules.splits
                 for host in names if variant_rules.matches or states["Accepted"].is_true else ():
-                    self._route_matches.setdefault((listener.port, listener.host, host), []).extend(
-                        variant_rules.matches
-                    )
+                    by_host = self._route_matches.setdefault((listener.port, listener.host), {})
+                    by_host.setdefault(host, []).extend(variant_rules.matches)
 
     def _build_rules(
         self, route: Object, *, by_policy: bool, certificate: str = ""
@@ -376,35 +428,19 @@ class _Planner:
         except Exception as error:  # One route must not stop the routes of other namespaces.
             log.debug("%s %s cannot be compiled", route["kind"], key_of(route), exc_info=True)
             problem = Problem("UnsupportedValue", f"the route cannot be compiled: {error!r}")
-            rejected_route = route_rules.CompiledRoute()
-            with contextlib.suppress(Exception):  # Not even its matches may be readable.
-                rejected_route = route_rules.compile_rejected_route(route, sort_key(route))
-            return msgspec.structs.replace(rejected_route, count=1, refused=[problem])
+            return msgspec.structs.replace(_closed_rules(route), count=1, refused=[problem])
 
     def _build_frontend(self, port_listeners: list[Listener]) -> Frontend:
         """Builds the frontend for all listeners that share a port."""
         port, protocol = port_listeners[0].port, port_listeners[0].protocol
-        by_listener: dict[str, list[str]] = {entry.host: [] for entry in port_listeners}
-        for port_number, parent_host, host in self._route_matches:
-            if port_number == port and parent_host in by_listener:
-                by_listener[parent_host].append(host)
-        vhosts = []
-        for host in sorted(
-            {*by_listener, *(host for route_hosts in by_listener.values() for host in route_hosts)}
-        ):
-            # The most specific listener gets all of a host's requests, and within it the most specific
-            # routes.
-            parent_host = hosts.most_specific_pattern(by_listener, host)
-            route_host = hosts.most_specific_pattern(by_listener[parent_host], host)
-            matches = dict.fromkeys(self._route_matches.get((port, parent_host, route_host), ()))
-            vhosts.append(
-                _build_virtual_host(host, sorted(matches, key=lambda match: match.rank), protocol in _STREAMS)
-            )
+        by_listener = {
+            entry.host: self._route_matches.get((port, entry.host), {}) for entry in port_listeners
+        }
         return Frontend(
             port=port,
             public=port_listeners[0].public,
             protocol=protocol,
-            places=tuple(vhosts),
+            places=virtual_hosts.build_virtual_hosts(by_listener, is_stream=protocol in _STREAMS),
             certificates=tuple(server_names.listener_certificates(port_listeners, self._pems_by_secret)),
             clients=port_listeners[0].clients,
         )
@@ -435,24 +471,7 @@ class _Planner:
         )
 
 
-def _build_virtual_host(host: str, matches: list[route_rules.Match], is_stream: bool) -> VirtualHost:
-    """Builds a host's routing from ordered ``matches``. Each path lists all choices that can apply."""
-    if is_stream:
-        return VirtualHost(host, target=matches[0].choice.target if matches else "")
-    paths = []
-    for path, is_prefix in sorted({(match.path, match.is_prefix) for match in matches}):
-        choices: list[Choice] = []
-        for match in matches:
-            if _match_covers_path(match, path, is_prefix):
-                choices.append(match.choice)
-                if not match.choice.conditions:
-                    break
-        paths.append(Path(path, is_prefix, tuple(dict.fromkeys(choices))))
-    return VirtualHost(host, tuple(paths))
-
-
-def _match_covers_path(match: route_rules.Match, path: str, is_prefix: bool) -> bool:
-    """Whether the match covers all requests that are routed to ``path``."""
-    if match.is_prefix:
-        return f"{path}/".startswith(match.path)
-    return not is_prefix and match.path == path
+def _closed_rules(route: Object) -> route_rules.CompiledRoute:
+    with contextlib.suppress(Exception):  # Not even its matches may be readable.
+        return route_rules.compile_rejected_route(route, sort_key(route))
+    return route_rules.CompiledRoute()

@@ -47,8 +47,10 @@ def intersect_hostnames(first: str, second: str) -> str:
 
 def most_specific_pattern(patterns: Iterable[str], host: str) -> str:
     """Returns the most specific pattern that covers ``host``, or an empty string."""
-    covering_patterns = [pattern for pattern in patterns if pattern_covers_host(pattern, host)]
-    return max(covering_patterns, key=specificity, default="")
+    known = patterns if isinstance(patterns, (set, dict)) else set(patterns)
+    labels = host.split(".")
+    wildcards = (".".join(("*", *labels[start:])) for start in range(1, len(labels)))
+    return next((pattern for pattern in (host, *wildcards, ANY) if pattern in known), "")
 
 
 def specificity(pattern: str) -> tuple[bool, int]:

@@ -18,7 +18,15 @@ from urllib.parse import quote
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, name_of, namespace_of, uid_of
-from control_plane.lib.gateway import closed_paths, ingress_backends, ingress_classes, ingress_tls, limits
+from control_plane.lib.gateway import (
+    budget,
+    closed_paths,
+    ingress_backends,
+    ingress_budget,
+    ingress_classes,
+    ingress_tls,
+    limits,
+)
 from control_plane.lib.gateway import hosts as host_names
 from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.ingress_backends import RESTRICTION_REASON
@@ -34,6 +42,7 @@ NGINX = "nginx"
 ALSO_SERVES = ingress_classes.ALSO_SERVES
 REDIRECT = ingress_tls.REDIRECT
 NO_ENDPOINTS_BACKEND = ingress_backends.NO_ENDPOINTS_BACKEND
+_USUAL_PATH_BYTES = 1024
 _PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
 
 
@@ -78,9 +87,19 @@ def referenced_secrets(ingress: Object) -> list[ObjectKey]:
 
 def all_secrets(ingresses: Iterable[Object], classes: Sequence[Object]) -> set[ObjectKey]:
     """The Secrets of this controller's Ingresses, and the default certificate."""
-    keys = {key for ingress in managed_ingresses(ingresses, classes) for key in referenced_secrets(ingress)}
+    managed = managed_ingresses(ingresses, classes)
+    refusals = _over_secret_budget(managed)
+    keys = {key for item in managed if key_of(item) not in refusals for key in referenced_secrets(item)}
     default = ingress_classes.read(classes).default_certificate
     return keys | {default} if default else keys
+
+
+def _over_secret_budget(ingresses: Iterable[Object]) -> dict[ObjectKey, str]:
+    demands = (
+        budget.Demand(key_of(item), namespace_of(item), 0, dict.fromkeys(referenced_secrets(item), 1))
+        for item in ingresses
+    )
+    return budget.over_budget(demands, budget.secret_budget())
 
 
 def _exceeded_limit(ingress: Object) -> str:
@@ -119,12 +138,29 @@ def _needs_regex(opts: options.Options, path: Object) -> bool:
 
 def compile_ingresses(cluster: Cluster) -> Plan:
     """Compiles all Ingresses. If some fail unexpectedly, it starts over with those rejected."""
-    errors: dict[ObjectKey, Fault] = {}
+    cluster, errors = _apply_budget(cluster)
     while True:
         error_count = len(errors)
         compiled_plan = _Planner(cluster, errors).build_plan()
         if len(errors) == error_count:
             return msgspec.structs.replace(compiled_plan, faults=(*compiled_plan.faults, *errors.values()))
+
+
+def _apply_budget(cluster: Cluster) -> tuple[Cluster, dict[ObjectKey, Fault]]:
+    """Returns the objects to compile, and the errors of the Ingresses that exceed a budget."""
+    ingresses = managed_ingresses(cluster.ingresses, cluster.classes)
+    too_large = {key_of(item) for item in ingresses if _exceeded_limit(item)}
+    refusals = _over_secret_budget(ingresses)
+    admission = ingress_budget.admit(ingresses, cluster.secrets, too_large | refusals.keys())
+    refusals, closed_namespaces = refusals | admission.refusals, admission.closed_namespaces
+    closed_reason = "its namespace is far over its budget, with Ingresses that restrict access; remove some"
+    errors = {
+        key_of(item): Fault(item, "Refused", f"not served: {refusals.get(key_of(item), closed_reason)}")
+        for item in ingresses
+        if key_of(item) in refusals or namespace_of(item) in closed_namespaces
+    }
+    remaining = tuple(item for item in ingresses if namespace_of(item) not in closed_namespaces)
+    return msgspec.structs.replace(cluster, ingresses=remaining), errors
 
 
 class _Planner:
@@ -156,6 +192,7 @@ class _Planner:
         self._backtracking_patterns: dict[str, str] = {}
         self._canaries: dict[tuple[str, ...], tuple[Object, options.Options, Object]] = {}
         self._canary_rules: list[str] = []
+        self._newest_regex_ingresses: dict[str, Object] = {}
 
     def build_plan(self) -> Plan:
         admitted_ingresses = []
@@ -187,8 +224,13 @@ class _Planner:
         self._certificate_selector.assign_certificates(owners)
         default = self._certificate_selector.default_secret_key
         header_bytes = max((opts.header_bytes for _, opts in admitted_ingresses), default=0)
+        sites = {site.host: site for site in self._build_sites()}
+        self._report_short_paths(sites.values())
+        for alias, host in self._host_by_alias.items():
+            if host in sites:
+                sites[alias] = msgspec.structs.replace(sites[host], host=alias, alias_of=host)
         return Plan(
-            tuple(self._build_sites()),
+            tuple(sorted(sites.values(), key=lambda site: site.host)),
             tuple(sorted(self._output.backends.values(), key=lambda item: item.name)),
             tuple(self._certificate_selector),
             tuple(self._problems),
@@ -217,8 +259,7 @@ class _Planner:
     def _build_sites(self) -> Iterator[Site]:
         """Yields the sites. Unmatched paths use a default backend of the host's namespace."""
         catch_all = self._default_backends.get(ANY, {})
-        for name in sorted({ANY, *self._routes, *self._host_by_alias}):
-            host = self._host_by_alias.get(name, name)
+        for host in sorted({ANY, *self._routes}):
             routes = dict(self._routes.get(host, {}))
             owner = next(iter(catch_all), "") if host == ANY else self._host_owners[host]
             default = (
@@ -229,7 +270,7 @@ class _Planner:
             if default and ("/", True) not in routes:
                 routes["/", True] = Route("/", True, default)
             # Only patterns can match every encoding of a restricted path that has special characters.
-            has_regex = any(
+            has_regex = host in self._backend_builder.host_options.rewriting_hosts or any(
                 route.pattern or ("%" in route.path and self._output.backends[route.backend].is_guarded)
                 for route in routes.values()
             )
@@ -240,13 +281,24 @@ class _Planner:
                 sorted_routes = tuple(sorted(routes.values(), key=_route_sort_key))
                 client_ca = self._backend_builder.host_options.client_cas.get(host)
                 yield Site(
-                    name,
+                    host,
                     sorted_routes,
                     host in self._certificate_selector.https_redirect_hosts,
                     has_regex,
                     client_ca.name if client_ca else "",
                     self._passthrough_backend(host),
                 )
+
+    def _report_short_paths(self, sites: Iterable[Site]) -> None:
+        guarded = {name for name, backend in self._output.backends.items() if backend.is_guarded}
+        for site in sites:
+            ingress = self._newest_regex_ingresses.get(site.host)
+            if ingress and (length := paths.max_path_length(site, guarded)) < _USUAL_PATH_BYTES:
+                message = (
+                    f"paths of more than {length} bytes get 414 on host {site.host}, because its regular "
+                    "expressions are expensive to match; use fewer, or fewer repetitions in each"
+                )
+                self._add_problem(ingress, "ExpensivePatterns", message)
 
     def _passthrough_backend(self, host: str) -> str:
         ingress, backend = self._passthrough_by_host.get(host, ({}, ""))
@@ -450,6 +502,7 @@ class _Planner:
             prefix = paths.literal_prefix_pattern(text)
             self._add_problem(ingress, "InvalidPath", f"requests below {prefix[:60]} get 403: {error}")
             return Route(text, True, self._output.add_backend(FORBIDDEN), prefix)
+        self._newest_regex_ingresses[location.host] = ingress
         return Route(text, True, "", pattern)
 
     def _resolve_path_backend(self, ingress: Object, path: Object, location: directives.Location) -> str:

@@ -6,7 +6,7 @@ An Ingress whose access restrictions cannot be enforced gets the backend that re
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 
 import msgspec
 
@@ -14,8 +14,8 @@ from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, na
 from control_plane.lib.gateway import hosts as host_names
 from control_plane.lib.gateway import ingress_hosts, limits
 from control_plane.lib.gateway.annotations import Effect, classify
-from control_plane.lib.gateway.endpoint_selection import SlicesOf, build_backend, find_service_port
-from control_plane.lib.gateway.model import FORBIDDEN, Backend, Endpoint, Fault, short_hash
+from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
+from control_plane.lib.gateway.model import FORBIDDEN, Backend, Endpoint, Fault, content_hash
 from control_plane.lib.gateway.nginx import directives, error_pages, htpasswd, options, outbound
 from control_plane.lib.gateway.nginx.output import Output, password_key
 
@@ -35,13 +35,9 @@ class Backends:
         slices_of: SlicesOf,
         problems: list[Fault],
     ) -> None:
-        self._services, self._secrets, self._endpoint_slices_of, self._problems = (
-            services,
-            secrets,
-            slices_of,
-            problems,
-        )
-        self._resolved_backends: dict[tuple[ObjectKey, int], Backend] = {}
+        self._services, self._secrets, self._problems = services, secrets, problems
+        self._service_backends = ServiceBackends(slices_of)
+        self._variants: dict[Hashable, str] = {}
         self._unusable_users: dict[str, int] = {}
         self._annotated_paths: Counter[tuple[str, str]] = Counter()
         self.output = Output()
@@ -157,7 +153,7 @@ class Backends:
             return self._backend_variant(ingress, base_backend, location, canary_role)
         # The fallback rule names the backend, so Ingresses with another default backend must not share it.
         base_backend = msgspec.structs.replace(
-            base_backend, name=f"{base_backend.name}_{short_hash(location.ingress)}"
+            base_backend, name=f"{base_backend.name}_{content_hash(location.ingress)}"
         )
         name = self._backend_variant(ingress, base_backend, location, "")
         if name != FORBIDDEN.name:
@@ -201,9 +197,15 @@ class Backends:
             if self._annotated_paths[scope] > limits.ANNOTATED_PATHS:
                 raise ValueError(f"annotations for the host apply to at most {limits.ANNOTATED_PATHS} paths")
             location = msgspec.structs.replace(location, host_options=host_options)
-            return self.output.add_backend(
-                directives.backend_for_location(base_backend, location, self.output, canary_role)
+            variant = (
+                (location.ingress, location.host, location.service, bool(location.pattern), canary_role),
+                (base_backend.name, base_backend.lines, location.options is options.DEFAULTS),
+                location.path if canary_role else directives.path_variant(location.options, location.path),
             )
+            if variant not in self._variants:
+                backend = directives.backend_for_location(base_backend, location, self.output, canary_role)
+                self._variants[variant] = self.output.add_backend(backend)
+            return self._variants[variant]
         except ValueError as error:
             self._add_problem(
                 ingress, RESTRICTION_REASON, f"requests for host {location.host} get 403: {error}"
@@ -239,7 +241,7 @@ class Backends:
             self._add_problem(ingress, "ServiceNotFound", f"Service {key.name} does not exist")
             return empty_backend
         spec, port_ref = service.get("spec") or {}, backend_ref["service"].get("port") or {}
-        port = find_service_port(service, port_ref)
+        port = self._service_backends.find_port(service, port_ref)
         is_external = spec.get("type") == "ExternalName"
         if is_external and key_of(ingress) not in self.external_name_ingresses:
             message = f"Service {key.name} is of type ExternalName, which needs gateway.external_names: true"
@@ -251,11 +253,7 @@ class Backends:
             name = port_ref.get("name") or port_ref.get("number")
             self._add_problem(ingress, "PortNotFound", f"Service {key.name} has no TCP port {name}")
             return empty_backend
-        if (key, port["port"]) not in self._resolved_backends:
-            self._resolved_backends[key, port["port"]] = build_backend(
-                service, port, self._endpoint_slices_of(*key)
-            )
-        resolved_backend = self._resolved_backends[key, port["port"]]
+        resolved_backend = self._service_backends.backend(service, port)
         if is_external:
             return (
                 self._external_name_backend(
@@ -282,5 +280,5 @@ class Backends:
             outbound.destination_rules(host, target if isinstance(target, int) and target else port["port"])
         )
         return Backend(
-            f"{base_backend.name}_{short_hash(lines)}", (), base_backend.protocol, lines, external_name=host
+            f"{base_backend.name}_{content_hash(lines)}", (), base_backend.protocol, lines, external_name=host
         )

@@ -11,7 +11,7 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, name_of, namespace_of
 from control_plane.lib.gateway import certificate_validation
-from control_plane.lib.gateway.model import ANY, CABundle, short_hash
+from control_plane.lib.gateway.model import ANY, CABundle, content_hash
 from control_plane.lib.gateway.nginx import snippets
 from control_plane.lib.gateway.nginx.directives import NO_HOST_OPTIONS, HostOptions
 from control_plane.lib.gateway.nginx.options import Options
@@ -24,7 +24,10 @@ class Hosts:
         self._secrets = secrets
         self._host_owners: dict[str, str] = {}
         self._options_by_host: dict[tuple[str, str], HostOptions] = {}
+        self._loaded_cas: dict[ObjectKey, CABundle] = {}
         self.client_cas: dict[str, CABundle] = {}
+        self.rewriting_hosts: set[str] = set()
+        """The hosts on which a server-snippet changes the path."""
 
     def options_for(self, namespace: str, host: str) -> HostOptions:
         return self._options_by_host.get((namespace, host), NO_HOST_OPTIONS)
@@ -37,6 +40,10 @@ class Hosts:
         if options.client_tls is None and options.host_snippet == snippets.EMPTY:
             return
         bundle = self._load_client_ca(namespace, options.client_tls.secret) if options.client_tls else None
+        has_snippet, changes_route = (
+            options.host_snippet != snippets.EMPTY,
+            options.host_snippet.changes_route,
+        )
         for host in hosts:
             host_options = self.options_for(namespace, host)
             if bundle and (host == ANY or self._host_owners[host] != namespace):
@@ -45,24 +52,28 @@ class Hosts:
                 raise ValueError(
                     f"host {host} has other auth-tls annotations than Ingress {name_of(ingress)}"
                 )
-            if len({host_options.snippet, options.host_snippet} - {snippets.EMPTY}) > 1:
+            if has_snippet and host_options.snippet not in (snippets.EMPTY, options.host_snippet):
                 raise ValueError(f"host {host} has another server-snippet than Ingress {name_of(ingress)}")
             if bundle:
                 self.client_cas[host] = bundle
                 host_options = msgspec.structs.replace(host_options, client_tls=options.client_tls)
-            if options.host_snippet != snippets.EMPTY:
+            if changes_route:
+                self.rewriting_hosts.add(host)
+            if has_snippet:
                 host_options = msgspec.structs.replace(host_options, snippet=options.host_snippet)
             self._options_by_host[namespace, host] = host_options
 
     def _load_client_ca(self, namespace: str, name: str) -> CABundle:
-        secret = self._secrets.get(ObjectKey(namespace, name))
+        if (key := ObjectKey(namespace, name)) in self._loaded_cas:
+            return self._loaded_cas[key]
+        secret = self._secrets.get(key)
         if secret is None:
             raise MissingSecret(f"Secret {name} does not exist")
         try:
             pem, crl = certificate_validation.client_ca_of(secret)
         except certificate_validation.InvalidCertificate as error:
             raise ValueError(f"Secret {name} is unusable: {error}") from error
-        return CABundle(f"clients-{short_hash((pem, crl))}", pem, crl)
+        return self._loaded_cas.setdefault(key, CABundle(f"clients-{content_hash((pem, crl))}", pem, crl))
 
 
 class MissingSecret(ValueError):

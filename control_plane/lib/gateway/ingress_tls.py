@@ -37,6 +37,9 @@ class Certificates:
         self._secret_by_host: dict[str, ObjectKey] = {}
         self._candidates: dict[str, list[_CertificateCandidate]] = {}
         self._host_by_alias: dict[str, str] = {}
+        self._oldest_candidates: dict[tuple[str, str], _CertificateCandidate] = {}
+        """By name and namespace."""
+        self._secret_problems: dict[ObjectKey, tuple[str, str] | None] = {}
         self._added_count = 0
         self._pems_by_secret: dict[ObjectKey, bytes] = {}
         self.https_redirect_hosts: set[str] = set()
@@ -68,7 +71,9 @@ class Certificates:
         for tls in (ingress.get("spec") or {}).get("tls") or ():
             tls_hosts = host_names.filter_valid_hosts(tls.get("hosts") or hosts, ingress, self._problems)
             key = ObjectKey(namespace_of(ingress), str(tls.get("secretName") or ""))
-            problem = self._load_secret(key)
+            if key not in self._secret_problems:
+                self._secret_problems[key] = self._load_secret(key)
+            problem = self._secret_problems[key]
             if not key.name and self.default_secret_key:
                 covered_hosts.update(tls_hosts)
                 continue
@@ -80,6 +85,7 @@ class Certificates:
             for host in tls_hosts:
                 candidate = _CertificateCandidate(self._added_count, host, key, ingress, host in rule_hosts)
                 self._candidates.setdefault(host, []).append(candidate)
+                self._oldest_candidates.setdefault((host, key.namespace), candidate)
         if annotations_of(ingress).get(REDIRECT) != "false":
             self.https_redirect_hosts |= {
                 host for host in hosts if covered_hosts & {host, host_names.wildcard_for(host)}
@@ -132,7 +138,8 @@ class Certificates:
                 candidate for candidate in exact_offers if candidate.secret.namespace == owners.get(ANY)
             ]
             return next(iter(owner_certs or exact_offers), None)
-        candidates = [*exact_offers, *self._candidates.get(wildcard, ())]
+        owner_wildcard = self._oldest_candidates.get((wildcard, owner))
+        candidates = [*exact_offers, *self._candidates.get(wildcard, ())[:1], *filter(None, [owner_wildcard])]
         owner_certs = [candidate for candidate in candidates if candidate.secret.namespace == owner]
         fallbacks = [
             candidate for candidate in candidates if candidate.has_rule or candidate.name == wildcard

@@ -26,6 +26,23 @@ INGRESS_SECRETS: Final = 1000
 KEY_PAIR_BYTES: Final = 128 * 1024
 RSA_KEY_BITS: Final = 8192
 
+#: Estimated output. Ingresses, listeners and routes each have this budget.
+NAMESPACE_BYTES: Final = 48 * 1024 * 1024
+CLUSTER_BYTES: Final = 128 * 1024 * 1024
+#: Each port needs two file descriptors, for which the unit of HAProxy leaves a reserve.
+NAMESPACE_PORTS: Final = 256
+CLUSTER_PORTS: Final = 800
+#: Secrets that Ingresses name. Every node watches each one separately.
+NAMESPACE_SECRETS: Final = 5000
+CLUSTER_SECRETS: Final = 20_000
+#: An endpoint is a server in each backend of its Service.
+NAMESPACE_SERVERS: Final = 50_000
+CLUSTER_SERVERS: Final = 150_000
+#: Processes that a reload has replaced, and that still have connections.
+OLD_PROCESSES: Final = 12
+#: Character comparisons, in the worst case, for one lookup of a request.
+MATCH_COST: Final = 100_000_000
+
 #: Rejected objects of one namespace that are searched for before other namespaces' changes are applied.
 REJECTIONS_PER_SYNC: Final = 3
 
@@ -38,8 +55,8 @@ ANNOTATED_PATHS: Final = 1000
 ANNOTATION_BYTES: Final = 3500
 ANNOTATION_ITEMS: Final = 100
 SOURCE_RANGES: Final = 5000
-#: PCRE2's match limit for one pattern and one request.
-PATTERN_STEPS: Final = 400_000
+#: PCRE2's match limit for a pattern whose worst case is known. Its own default is ten million.
+PATTERN_STEPS: Final = 8_000_000
 #: HAProxy counts milliseconds in 31 bits.
 TIMEOUT_SECONDS: Final = 2_000_000
 RATE_LIMIT_CLIENTS: Final = 20_000

@@ -14,6 +14,7 @@ from control_plane.lib.gateway import listeners
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States, sort_key
 from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.listeners import Listener
+from control_plane.lib.gateway.model import ANY
 from control_plane.lib.gateway.references import Owner
 
 
@@ -60,15 +61,27 @@ def attach_listener_sets(
 
     ``labels`` has namespace labels.
     """
-    preceding_listeners, result = list(gateway_listeners), []
+    result = []
+    # A listener can only conflict with its port's protocol, or with a listener that has its hostname.
+    accepted: dict[tuple[int, str], Listener] = {}
+    is_allowed: dict[str, bool] = {}
+
+    def remember(new_listeners: Iterable[Listener]) -> None:
+        for listener in new_listeners:
+            if listener.is_accepted:
+                accepted[listener.public, ""] = accepted[listener.public, listener.host] = listener
+
+    remember(gateway_listeners)
     for listener_set in items:
         namespace = namespace_of(listener_set)
-        if not listeners.is_namespace_allowed(
-            allowed_listener_namespaces(gateway),
-            namespace_of(gateway),
-            namespace,
-            labels.get(namespace) or {},
-        ):
+        if namespace not in is_allowed:
+            is_allowed[namespace] = listeners.is_namespace_allowed(
+                allowed_listener_namespaces(gateway),
+                namespace_of(gateway),
+                namespace,
+                labels.get(namespace) or {},
+            )
+        if not is_allowed[namespace]:
             rejected_condition = ConditionState(
                 False, "NotAllowed", "the Gateway's allowedListeners do not allow this ListenerSet"
             )
@@ -78,10 +91,15 @@ def attach_listener_sets(
                 )
             )
             continue
-        set_listeners = reader.read(
-            gateway, owner_of(listener_set), listener_set["spec"]["listeners"], preceding_listeners
-        )
-        preceding_listeners += set_listeners
+        specs = listener_set["spec"]["listeners"]
+        rivals = [
+            rival
+            for spec in specs
+            for host in ("", str(spec.get("hostname") or ANY).lower())
+            if (rival := accepted.get((spec["port"], host)))
+        ]
+        set_listeners = reader.read(gateway, owner_of(listener_set), specs, rivals)
+        remember(set_listeners)
         result.append(
             AttachedListenerSet(
                 listener_set, _listener_set_conditions(gateway, set_listeners), tuple(set_listeners)

@@ -142,7 +142,9 @@ class Reader:
         kinds: frozenset[str],
         ports: Ports,
         pems: dict[ObjectKey, bytes],
+        over_budget: Mapping[Owner, str] | None = None,
     ) -> None:
+        self._over_budget = over_budget or {}
         self._reference_resolver = references
         self._client_validations = validations
         self._served_route_kinds = kinds
@@ -173,7 +175,9 @@ class Reader:
         result = []
         for spec, protocol_info in zip(specs, protocols, strict=True):
             problem = None
-            if protocol_info is None:
+            if owner in self._over_budget:
+                problem = Problem("PortUnavailable", self._over_budget[owner])
+            elif protocol_info is None:
                 problem = Problem("UnsupportedProtocol", f"protocol {spec['protocol']} is not supported")
             elif (port_protocols := protocols_by_port[spec["port"]]) != {protocol_info[0]}:
                 protocol_names = " and ".join(sorted({*port_protocols, protocol_info[0]}))
@@ -198,7 +202,7 @@ class Reader:
         kinds, refs_problem = _supported_route_kinds(
             spec, [kind for kind in supported_kinds if kind in self._served_route_kinds]
         )
-        is_secure = protocol in ("https", "terminate")
+        is_secure = protocol in ("https", "terminate") and owner not in self._over_budget
         validation = (
             self._client_validations.validation_for_port(gateway, spec["port"])
             if is_secure

@@ -15,14 +15,19 @@ ANY = "*"
 
 
 def short_hash(value: Any) -> str:
-    """Returns a short hash of a value, for use in names."""
-    return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:12]
+    """Returns a short hash of a value, for names that users see. A tenant can find collisions."""
+    return content_hash(value)[:12]
+
+
+def content_hash(value: Any) -> str:
+    """Returns a collision-resistant hash of a value, for names that all namespaces share."""
+    return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:40]
 
 
 def certificate_name(secret: ObjectKey) -> str:
     """The file name, without suffix, of a Secret's certificate. File names are limited to 255 bytes."""
     name = f"{secret.namespace}_{secret.name}"
-    return name if len(name) <= 200 else f"{name[:200]}_{short_hash(name)}"
+    return name if len(name) <= 200 else f"{name[:200]}_{content_hash(name)}"
 
 
 class Endpoint(msgspec.Struct, frozen=True, order=True):
@@ -98,6 +103,8 @@ class Site(msgspec.Struct, frozen=True):
     """The CA bundle for client certificates, if the handshake asks for one."""
     passthrough: str = ""
     """The backend that receives the TLS connections without decryption."""
+    alias_of: str = ""
+    """The host whose map entries it uses."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -188,7 +195,7 @@ class CABundle(msgspec.Struct, frozen=True):
 
 def build_ca_bundle(pems: Iterable[bytes]) -> CABundle:
     pem = b"".join(pems)
-    return CABundle(f"authorities-{short_hash(pem)}", pem)
+    return CABundle(f"authorities-{content_hash(pem)}", pem)
 
 
 class Fault(msgspec.Struct, frozen=True):

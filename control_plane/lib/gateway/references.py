@@ -5,17 +5,18 @@ Source: sigs.k8s.io/gateway-api, apis/v1beta1/referencegrant_types.go.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
 
-from control_plane.api.meta import Object, ObjectKey, namespace_of
+from control_plane.api.meta import Object, ObjectKey, labels_of, name_of, namespace_of
 from control_plane.lib.gateway import certificate_validation
 from control_plane.lib.gateway.backend_tls import Policies
-from control_plane.lib.gateway.endpoint_selection import SlicesOf, build_backend, find_service_port
+from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
 from control_plane.lib.gateway.kinds import GROUP
-from control_plane.lib.gateway.model import Backend, short_hash
+from control_plane.lib.gateway.model import Backend, content_hash
 
 
 class Problem(Exception):
@@ -68,6 +69,8 @@ class References(msgspec.Struct, frozen=True):
     slices_of: SlicesOf
     policies: Policies
     certificate: str = ""
+    backends: ServiceBackends | None = None
+    """Remembers the resolved Service ports."""
 
     def resolve_backend_ref(
         self, kind: str, namespace: str, ref: Object, *, by_policy: bool = True
@@ -88,10 +91,13 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("BackendNotFound", f"Service {'/'.join(key)} does not exist")
         if (service.get("spec") or {}).get("type") == "ExternalName":
             raise Problem("InvalidKind", f"Service {'/'.join(key)} is of type ExternalName")
-        port = find_service_port(service, {"number": ref.get("port")})
+        if _leads_to_gateway(service):
+            raise Problem("InvalidKind", f"Service {'/'.join(key)} leads back to the gateway")
+        backends = self.backends or ServiceBackends(self.slices_of)
+        port = backends.find_port(service, {"number": ref.get("port")})
         if port is None:
             raise Problem("BackendNotFound", f"Service {'/'.join(key)} has no TCP port {ref.get('port')}")
-        resolved_backend = build_backend(service, port, self.slices_of(*key))
+        resolved_backend = backends.backend(service, port)
         if not by_policy or not self.policies.has_policy(key, port):
             return resolved_backend
         tls = self.policies.tls_for_port(key, port)
@@ -99,7 +105,7 @@ class References(msgspec.Struct, frozen=True):
             return None
         tls = msgspec.structs.replace(tls, certificate=self.certificate)
         return msgspec.structs.replace(
-            resolved_backend, name=f"{resolved_backend.name}_{short_hash(tls)}", tls=tls
+            resolved_backend, name=f"{resolved_backend.name}_{content_hash(tls)}", tls=tls
         )
 
     def resolve_certificate_ref(self, owner: Owner, ref: Object) -> tuple[ObjectKey, bytes]:
@@ -138,6 +144,12 @@ class References(msgspec.Struct, frozen=True):
             return certificate_validation.ca_bundle_of_config_map(config_map)
         except certificate_validation.InvalidCertificate as error:
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)}: {error}") from error
+
+
+def _leads_to_gateway(service: Object) -> bool:
+    """Whether it is a Gateway's own Service, to which a route would send each request for ever."""
+    has_our_name = re.fullmatch(r".*-kubeforge|gateway-[0-9a-f]{12}", name_of(service)) is not None
+    return has_our_name and f"{GROUP}/gateway-name" in labels_of(service)
 
 
 def service_key(namespace: str, wanted: Object) -> ObjectKey:

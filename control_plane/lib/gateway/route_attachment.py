@@ -5,7 +5,7 @@ Source: sigs.k8s.io/gateway-api, apis/v1/shared_types.go (ParentReference, Route
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -27,17 +27,30 @@ class Parent(msgspec.Struct, frozen=True):
 
 
 def resolve_parent_refs(
-    route: Object, listeners: Mapping[Owner, Sequence[Listener]], labels: Mapping[str, Mapping[str, str]]
+    route: Object,
+    listeners: Mapping[Owner, Sequence[Listener]],
+    labels: Mapping[str, Mapping[str, str]],
+    decisions: dict[tuple[Owner, str, str], bool] | None = None,
 ) -> list[Parent]:
-    """Resolves the parentRefs to our Gateways and ListenerSets. ``labels`` has the namespace labels."""
-    result = []
+    """Resolves the parentRefs to our Gateways and ListenerSets. ``labels`` has the namespace labels.
+
+    ``decisions`` remembers which listener allows which namespace, because selectors can be large.
+    """
+    result, namespace = [], namespace_of(route)
+    known = {} if decisions is None else decisions
+
+    def is_allowed(listener: Listener) -> bool:
+        if (key := (listener.owner, listener.name, namespace)) not in known:
+            known[key] = listener.allows_route_namespace(namespace, labels.get(namespace) or {})
+        return known[key]
+
     for reference in route["spec"].get("parentRefs") or ():
         if reference.get("group", GROUP) != GROUP:
             continue
         key = ObjectKey(reference.get("namespace") or namespace_of(route), reference["name"])
         owner = Owner(reference.get("kind", "Gateway"), key)
         if owner in listeners:
-            result.append(_resolve_parent_ref(route, reference, listeners[owner], labels))
+            result.append(_resolve_parent_ref(route, reference, listeners[owner], is_allowed))
     return result
 
 
@@ -45,7 +58,7 @@ def _resolve_parent_ref(
     route: Object,
     reference: Object,
     listeners: Iterable[Listener],
-    labels: Mapping[str, Mapping[str, str]],
+    is_allowed: Callable[[Listener], bool],
 ) -> Parent:
     def rejected_parent(reason: str, message: str) -> Parent:
         return Parent(reference, ConditionState(False, reason, message))
@@ -58,13 +71,10 @@ def _resolve_parent_ref(
     ]
     if not matching_listeners:
         return rejected_parent("NoMatchingParent", "no listener has this name and port")
-    namespace = namespace_of(route)
     accepting_listeners = [
         listener
         for listener in matching_listeners
-        if listener.is_accepted
-        and route["kind"] in listener.kinds
-        and listener.allows_route_namespace(namespace, labels.get(namespace) or {})
+        if listener.is_accepted and route["kind"] in listener.kinds and is_allowed(listener)
     ]
     if not accepting_listeners:
         return rejected_parent(

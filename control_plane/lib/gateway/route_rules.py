@@ -14,7 +14,7 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, namespace_of
 from control_plane.lib.gateway import backend_options, filters, limits, mirrors, regex_validation
-from control_plane.lib.gateway.model import UNPROTECTED, Backend, Choice, Condition, Split, short_hash
+from control_plane.lib.gateway.model import UNPROTECTED, Backend, Choice, Condition, Split, content_hash
 from control_plane.lib.gateway.nginx import paths
 from control_plane.lib.gateway.references import Problem, References, service_key
 
@@ -224,7 +224,7 @@ def _compile_rule_target(
     filter_lines = filters.filter_directives(rule.get("filters") or [], prefix, mirror_lines)
     if any(route_filter["type"] == "RequestRedirect" for route_filter in rule.get("filters") or ()):
         return _register_backend(
-            compiled_route, Backend(f"_redirect_{short_hash(filter_lines)}", lines=tuple(filter_lines))
+            compiled_route, Backend(f"_redirect_{content_hash(filter_lines)}", lines=tuple(filter_lines))
         )
     filter_lines += backend_options.backend_directives(route, rule_index)
     weights: dict[str, int] = {}
@@ -242,7 +242,7 @@ def add_weighted_split(compiled: CompiledRoute, shares: dict[str, int]) -> str:
     """Adds a weighted split and returns its name, or returns the only backend's name."""
     if len(shares) < 2:
         return next(iter(shares), "")
-    weighted_split = Split(f"split-{short_hash(sorted(shares.items()))}", tuple(sorted(shares.items())))
+    weighted_split = Split(f"split-{content_hash(sorted(shares.items()))}", tuple(sorted(shares.items())))
     compiled.splits[weighted_split.name] = weighted_split
     return weighted_split.name
 
@@ -291,7 +291,7 @@ def _add_service_backend(
     if route["kind"] == "GRPCRoute" and backend.protocol == "http":
         backend = msgspec.structs.replace(backend, name=f"{backend.name}_grpc", protocol="h2c")
     if lines:
-        backend = msgspec.structs.replace(backend, name=f"{backend.name}_{short_hash(lines)}", lines=lines)
+        backend = msgspec.structs.replace(backend, name=f"{backend.name}_{content_hash(lines)}", lines=lines)
     return _register_backend(compiled_route, backend)
 
 

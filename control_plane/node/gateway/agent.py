@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import sys
@@ -10,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, annotations_of, key_of, labels_of, namespace_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, labels_of, namespace_of, uid_of
 from control_plane.api.resources import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
@@ -32,7 +33,7 @@ from control_plane.lib.clock import Clock
 from control_plane.lib.gateway import gateway_api, ingress, limits
 from control_plane.lib.gateway.conditions_and_precedence import sort_key
 from control_plane.lib.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES
-from control_plane.lib.gateway.model import Plan, merge_plans, short_hash
+from control_plane.lib.gateway.model import Plan, content_hash, merge_plans, short_hash
 from control_plane.lib.gateway.nginx import body_limit
 from control_plane.node.gateway import haproxy_config, haproxy_process, rejected_objects, used_ports
 from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
@@ -118,6 +119,9 @@ class Agent:
         """Uids and generations of the objects in the last configuration that HAProxy accepted."""
         self._occupied_ports: set[int] = set()
         self._used_services: frozenset[str] = frozenset()
+        self._changed_services: set[str] = set()
+        """The Services whose endpoints have changed since the last compilation began."""
+        self._server_caps: dict[str, int] = {}
         self._server_slots: haproxy_config.Slots = {}
         self._applied_server_slots: haproxy_config.Slots | None = None
         self._last_reload_time = -_MIN_RELOAD_INTERVAL
@@ -134,6 +138,7 @@ class Agent:
         self._enqueue_sync(item)
 
     def _on_slice(self, item: Object) -> None:
+        self._changed_services.update(index_slice_by_service(item))
         if self._used_services.intersection(index_slice_by_service(item)):
             self._controller.enqueue("sync")
 
@@ -189,8 +194,11 @@ class Agent:
             uid_of(item)
         ] != _effective_generation(item)
 
-    def _build_routing_plan(self, items: Iterable[_Item], excluded_items: Sequence[_Item] = ()) -> Plan:
-        """Compiles the given Ingresses, Gateways, ListenerSets and routes, and closes the excluded ones."""
+    async def _build_routing_plan(self, items: Iterable[_Item], excluded_items: Sequence[_Item] = ()) -> Plan:
+        """Compiles the given Ingresses, Gateways, ListenerSets and routes, and closes the excluded ones.
+
+        This can take seconds, so a thread does it, from a snapshot of the caches.
+        """
         by_kind: dict[GroupVersionResource, list[Object]] = {
             kind: [] for kind in (INGRESSES, GATEWAYS, LISTENER_SETS, *ROUTES)
         }
@@ -200,52 +208,73 @@ class Agent:
             by_kind[kind].append(obj)
         services = {key_of(service): service for service in self._service_informer.lister.list()}
         secrets = self.secret_watches.cached_objects()
+        slices = {key: self._slice_informer.lister.by_index("service", "/".join(key)) for key in services}
 
         def slices_of(namespace: str, name: str) -> list[Object]:
-            return self._slice_informer.lister.by_index("service", f"{namespace}/{name}")
+            return slices[ObjectKey(namespace, name)]
 
-        ingresses = ingress.compile_ingresses(
-            ingress.Cluster(
-                tuple(by_kind[INGRESSES]),
-                tuple(self._ingress_class_informer.lister.list()),
-                services,
-                secrets,
-                slices_of,
-                rejected_uids,
-            )
+        ingresses = ingress.Cluster(
+            tuple(by_kind[INGRESSES]),
+            tuple(self._ingress_class_informer.lister.list()),
+            services,
+            secrets,
+            slices_of,
+            rejected_uids,
         )
-        gateways = gateway_api.build_plan(
-            gateway_api.Cluster(
-                objects={
-                    kind: by_kind.get(kind, all_items)
-                    for kind, all_items in self.gateway_api_informers.objects_by_resource().items()
-                },
-                namespaces=self._namespace_informer.lister.list(),
-                services=services,
-                secrets=secrets,
-                config_maps=self.config_map_watches.cached_objects(),
-                slices_of=slices_of,
-                port_of=gateway_api.node_port_resolver(services)
-                if gateway_api.uses_load_balancers(services)
-                else None,
-                rejected=rejected_uids,
-            )
+        gateways = gateway_api.Cluster(
+            objects={
+                kind: by_kind.get(kind, all_items)
+                for kind, all_items in self.gateway_api_informers.objects_by_resource().items()
+            },
+            namespaces=self._namespace_informer.lister.list(),
+            services=services,
+            secrets=secrets,
+            config_maps=self.config_map_watches.cached_objects(),
+            slices_of=slices_of,
+            port_of=gateway_api.node_port_resolver(services)
+            if gateway_api.uses_load_balancers(services)
+            else None,
+            rejected=rejected_uids,
         )
-        return merge_plans(ingresses, gateways.plan)
+        return await asyncio.to_thread(
+            lambda: merge_plans(ingress.compile_ingresses(ingresses), gateway_api.build_plan(gateways).plan)
+        )
 
-    def _render_files(self, items: Iterable[_Item], excluded_items: Sequence[_Item]) -> haproxy_config.Files:
+    async def _render_files(
+        self, items: Iterable[_Item], excluded_items: Sequence[_Item]
+    ) -> haproxy_config.Files:
         """Renders the desired HAProxy files.
 
         Raises: ConfigRejected, for any error that an object may have caused; OSError.
         """
+        self._changed_services.clear()
         with _treat_errors_as_rejection():
-            plan = self._build_routing_plan(items, excluded_items)
+            plan = await self._build_routing_plan(items, excluded_items)
         plan = self._drop_frontends_on_occupied_ports(plan)
         self.password_server.password_hashes = plan.passwords
         self._used_services = frozenset(_service_of_backend(backend.name) for backend in plan.backends)
-        self._server_slots = haproxy_config.assign_server_slots(self._server_slots, plan.backends)
+        if not self._used_services.isdisjoint(self._changed_services):
+            self._controller.enqueue("sync")
+        self._report_server_caps(plan)
+        if kube_system := self._namespace_informer.lister.get("kube-system"):
+            self._settings = msgspec.structs.replace(
+                self._settings, cluster_id=short_hash(uid_of(kube_system))
+            )
         with _treat_errors_as_rejection():
-            return haproxy_config.render(plan, self._server_slots, self._settings, self._default_certificate)
+            self._server_slots, files = await asyncio.to_thread(self._render_plan, plan, self._server_slots)
+        return files
+
+    def _render_plan(
+        self, plan: Plan, old_slots: haproxy_config.Slots
+    ) -> tuple[haproxy_config.Slots, haproxy_config.Files]:
+        slots = haproxy_config.assign_server_slots(old_slots, plan.backends)
+        return slots, haproxy_config.render(plan, slots, self._settings, self._default_certificate)
+
+    def _report_server_caps(self, plan: Plan) -> None:
+        caps = haproxy_config.server_caps(plan.backends)
+        for namespace in caps.keys() - self._server_caps.keys():
+            log.warning("namespace %s has too many servers: each backend uses %d", namespace, caps[namespace])
+        self._server_caps = caps
 
     async def reconcile(self, _: str) -> float | None:
         self._watch_certificates()
@@ -270,7 +299,7 @@ class Agent:
             return _RETRY_SECONDS
 
     async def _sync_haproxy(self, items: Sequence[_Item], all_items: Sequence[_Item]) -> float:
-        delay = await self._apply_files(self._render_files(items, _excluded_items(all_items, items)))
+        delay = await self._apply_files(await self._render_files(items, _excluded_items(all_items, items)))
         if delay == _RESYNC:
             self._accepted_generations = {_uid_and_generation(obj) for _, obj in items}
         return delay
@@ -305,11 +334,8 @@ class Agent:
         async def validation_error(candidates: Sequence[_Item]) -> str:
             try:
                 with _treat_errors_as_rejection():
-                    plan = self._build_routing_plan(candidates, excluded_items)
-                    slots = haproxy_config.assign_server_slots({}, plan.backends)
-                    desired_files = haproxy_config.render(
-                        plan, slots, self._settings, self._default_certificate
-                    )
+                    plan = await self._build_routing_plan(candidates, excluded_items)
+                    _, desired_files = await asyncio.to_thread(self._render_plan, plan, {})
             except ConfigRejected as error:
                 return str(error)
             return await self._haproxy_process.validation_error(desired_files)
@@ -374,6 +400,8 @@ class Agent:
             await self._haproxy_process.send_commands(
                 haproxy_config.runtime_api_commands(self._applied_server_slots, self._server_slots)
             )
+        if desired_files.generation != self._applied_config_id:
+            await self._haproxy_process.stop_surplus_processes()
         self._applied_config_id, self._applied_server_slots, self.sync_error = (
             desired_files.generation,
             self._server_slots,
@@ -398,7 +426,7 @@ def _excluded_items(all_items: Sequence[_Item], included_items: Sequence[_Item])
 
 def _effective_generation(item: Object) -> str:
     """Annotations configure an Ingress, but changing them does not increase its generation."""
-    return short_hash((item["metadata"].get("generation", 0), annotations_of(item)))
+    return content_hash((item["metadata"].get("generation", 0), annotations_of(item)))
 
 
 def _uid_and_generation(item: Object) -> tuple[str, str]:

@@ -8,32 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from control_plane.lib.gateway import hosts, server_names
-from control_plane.lib.gateway.model import (
-    ANY,
-    UNPROTECTED,
-    Choice,
-    Condition,
-    Frontend,
-    Plan,
-    Split,
-    VirtualHost,
-    short_hash,
-)
+from control_plane.lib.gateway import hosts, normalization, server_names
+from control_plane.lib.gateway.model import ANY, UNPROTECTED, Frontend, Plan, Split, VirtualHost
+from control_plane.node.gateway import choices
 
 EXACT, PREFIX = "gateway-exact.map", "gateway-prefix.map"
+_NORMAL_EXACT, _NORMAL_PREFIX = "gateway-normal-exact.map", "gateway-normal-prefix.map"
 _PORTS = {"http": 80, "https": 443}
-_CLOSED = """\
-# An application may read /%61dmin, //admin or /x/../admin as the closed path /admin.
-acl has_closed var(txn.place),map_str({closed}) -m found
-http-request set-var(txn.plain) path,url_dec,regsub(/+,/,g) if has_closed
-http-request return status 403 if has_closed !{{ var(txn.plain) -m found }}
-http-request return status 403 if has_closed {{ path -m sub %00 }}
-http-request return status 403 if has_closed {{ var(txn.plain),concat(/) -m sub /./ /../ }}
-http-request set-var(txn.decoded) var(txn.place),concat(,txn.plain,/),map_beg({prefix}) if has_closed
-http-request set-var(txn.decoded) var(txn.place),concat(,txn.plain),map_str({exact}) if has_closed
-acl is_plain path,strcmp(txn.plain) eq 0
-http-request return status 403 if {{ var(txn.decoded),map_str({closed}) -m found }} !is_plain"""
+#: Conditions see the path as it was sent, so another spelling could evade the one of a closed rule.
+_CLOSED = (
+    "http-request return status 403 if {{ var(txn.backend),map_str({closed}) -m found }}"
+    " !{{ path,strcmp(txn.plain) eq 0 }}"
+)
 
 
 def map_file_lines(plan: Plan) -> dict[str, list[str]]:
@@ -41,7 +27,9 @@ def map_file_lines(plan: Plan) -> dict[str, list[str]]:
     if not plan.frontends:
         return {}
     files: dict[str, list[str]] = {EXACT: [], PREFIX: []}
+    entries: dict[bool, list[tuple[str, str, str]]] = {False: [], True: []}
     for frontend in plan.frontends:
+        files |= choices.ChoiceRules(frontend).files
         exact_hosts = files[_frontend_file_name(frontend, "hosts.map")] = list[str]()
         wildcard_hosts = files[_frontend_file_name(frontend, "domains.map")] = list[str]()
         if closed_keys := _closed_host_keys(frontend):
@@ -52,25 +40,20 @@ def map_file_lines(plan: Plan) -> dict[str, list[str]]:
                 host_lines = wildcard_hosts if vhost.host.startswith("*.") else exact_hosts
                 host_lines.append(f"{vhost.host.lstrip('*')} {vhost.target or name}")
             for path in vhost.paths:
-                host_lines = files[PREFIX if path.is_prefix else EXACT]
-                host_lines.append(f"{name}{path.path} {_target_name(path.choices)}")
-                files |= {
-                    _pattern_file_name(condition): [condition.value]
-                    for choice in path.choices
-                    for condition in choice.conditions
-                    if condition.is_pattern
-                }
+                entries[path.is_prefix].append((name, path.path, choices.target_name(path.choices)))
+    for is_prefix, as_sent, normal in ((False, EXACT, _NORMAL_EXACT), (True, PREFIX, _NORMAL_PREFIX)):
+        files[as_sent] = [f"{name}{path} {target}" for name, path, target in entries[is_prefix]]
+        files[normal] = list(normalization.map_lines(entries[is_prefix]))
     return files
 
 
 def _closed_host_keys(frontend: Frontend) -> list[str]:
-    """Returns the names of the hosts, and of their paths' targets, that have a protected rule closed."""
+    """Returns the targets of the paths that have a protected rule closed."""
     names = [
-        name
-        for host_index, vhost in _hosts_by_specificity(frontend)
+        choices.target_name(path.choices)
+        for vhost in frontend.places
         for path in vhost.paths
         if any(choice.target == UNPROTECTED.name for choice in path.choices)
-        for name in (f"{frontend.port}.{host_index}", _target_name(path.choices))
     ]
     return list(dict.fromkeys(names))
 
@@ -89,13 +72,6 @@ def _hosts_by_specificity(frontend: Frontend) -> list[tuple[int, VirtualHost]]:
     return list(
         enumerate(sorted(frontend.places, key=lambda vhost: hosts.specificity(vhost.host), reverse=True))
     )
-
-
-def _target_name(choices: tuple[Choice, ...]) -> str:
-    """Returns the only target, or a placeholder name if conditions have to choose one."""
-    if len(choices) == 1 and not choices[0].conditions:
-        return choices[0].target
-    return f"choice-{short_hash(choices)}"
 
 
 def crt_list_name(frontend: Frontend) -> str:
@@ -129,63 +105,13 @@ def backend_lookup_rules(plan: Plan, frontend: Frontend, unless: str = "") -> It
         path = f"{step} set-var(txn.backend) var(txn.place),concat(,txn.path"
         yield f"{path}),map_str({EXACT})"
         yield f"{path},/),map_beg({PREFIX}) if !has_backend"
+        yield from normalization.same_backend_rules(
+            "txn.place", _NORMAL_EXACT, _NORMAL_PREFIX, "{ var(txn.place) -m found }"
+        )
         if _closed_host_keys(frontend):
-            yield from _CLOSED.format(
-                closed=_frontend_file_name(frontend, "closed.map"), exact=EXACT, prefix=PREFIX
-            ).splitlines()
-        yield from _choice_rules(frontend)
+            yield _CLOSED.format(closed=_frontend_file_name(frontend, "closed.map"))
+        yield from choices.ChoiceRules(frontend).lines
     yield from _traffic_split_rules(plan, frontend, step)
-
-
-def _choice_rules(frontend: Frontend) -> Iterator[str]:
-    choice_lists = {
-        _target_name(path.choices): path.choices for vhost in frontend.places for path in vhost.paths
-    }
-    conditional_choices = {
-        name: choices for name, choices in choice_lists.items() if name.startswith("choice-")
-    }
-    if not conditional_choices:
-        return
-    conditions = {
-        condition
-        for choices in conditional_choices.values()
-        for choice in choices
-        for condition in choice.conditions
-    }
-    for text, cond in sorted((_match_expression(condition), condition) for condition in conditions):
-        yield f"acl {_acl_name(cond)} {text}"
-    for name, choices in sorted(conditional_choices.items()):
-        for choice in choices:
-            acls = "".join(f" {_acl_name(condition)}" for condition in choice.conditions)
-            yield (
-                f"http-request set-var(txn.backend) str({choice.target}) "
-                f"if {{ var(txn.backend) -m str {name} }}{acls}"
-            )
-    yield "http-request unset-var(txn.backend) if { var(txn.backend) -m beg choice- }"
-
-
-def _acl_name(condition: Condition) -> str:
-    return f"if-{short_hash(condition)}"
-
-
-def _pattern_file_name(condition: Condition) -> str:
-    """Returns the name of the file that holds the condition's pattern."""
-    return f"pattern-{short_hash(condition.value)}"
-
-
-def _match_expression(condition: Condition) -> str:
-    """Renders a condition. User input is compared in hexadecimal or read from a file, never inlined."""
-    sample_fetch = {
-        "method": "method",
-        "path": "path",
-        "end": "path",
-        "header": f"req.fhdr({condition.name})",
-        "query": f"url_param({condition.name}),url_dec(1)",
-    }[condition.kind]
-    if condition.is_pattern:
-        return f"{sample_fetch} -m reg -f {_pattern_file_name(condition)}"
-    match_method = "end" if condition.kind == "end" else "str"
-    return f"{sample_fetch},hex -m {match_method} {condition.value.encode().hex().upper()}"
 
 
 def _traffic_split_rules(plan: Plan, frontend: Frontend, step: str) -> Iterator[str]:

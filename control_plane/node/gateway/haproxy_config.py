@@ -8,11 +8,12 @@ requires a reload.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.lib.gateway import forwarded_headers, limits, mirrors
+from control_plane.lib.gateway import budget, forwarded_headers, limits, mirrors, normalization
 from control_plane.lib.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
 from control_plane.lib.gateway.nginx import body_limit, paths, subrequests
 from control_plane.node.gateway import bind_lines, frontends, ingress_port
@@ -46,6 +47,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     password_socket: str = "/var/lib/gateway/passwords.sock"
     name_servers: tuple[str, ...] = ()
     has_filters: bool = True
+    cluster_id: str = "cluster"
+    """Tells this cluster's own requests from those of another cluster's gateway."""
 
 
 class Files(msgspec.Struct, frozen=True):
@@ -57,9 +60,26 @@ class Files(msgspec.Struct, frozen=True):
 
 def assign_server_slots(before: Slots, backends: Sequence[Backend]) -> Slots:
     """Assigns endpoints to slots, keeping existing assignments. Slot counts are powers of two."""
+    caps = server_caps(backends)
     return {
-        backend.name: _assign_backend_slots(before.get(backend.name, ()), backend.endpoints)
+        backend.name: _assign_backend_slots(
+            before.get(backend.name, ()), backend.endpoints[: caps.get(backend.name.partition("_")[0])]
+        )
         for backend in backends
+    }
+
+
+def server_caps(backends: Sequence[Backend]) -> dict[str, int]:
+    """Returns how many endpoints each backend may use, for the namespaces that have too many servers."""
+    counts: dict[str, list[int]] = {}
+    for backend in backends:
+        counts.setdefault(backend.name.partition("_")[0], []).append(len(backend.endpoints))
+    totals = (min(sum(sizes), limits.NAMESPACE_SERVERS) for sizes in counts.values())
+    share = budget.fair_share(totals, limits.CLUSTER_SERVERS)
+    return {
+        namespace: max(budget.fair_share(sizes, share), _MIN_SLOTS)
+        for namespace, sizes in counts.items()
+        if sum(sizes) > share
     }
 
 
@@ -92,10 +112,11 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         "certificates.list": _encode_map_file(
             ingress_port.crt_list_entries(plan, _shared_https_frontend(plan, settings))
         ),
-        "hosts.map": _encode_map_file(f"{site.host} {site.host}" for site in plan.sites if site.host != ANY),
+        "hosts.map": _encode_map_file(
+            f"{site.host} {site.alias_of or site.host}" for site in plan.sites if site.host != ANY
+        ),
         "secure.map": _encode_map_file(f"{site.host} 1" for site in plan.sites if site.secure),
-        "exact.map": _encode_map_file(_path_map_lines(plan, is_prefix=False)),
-        "prefix.map": _encode_map_file(_path_map_lines(plan, is_prefix=True)),
+        **{name: _encode_map_file(lines) for name, lines in _path_maps(plan)},
         **{name: _encode_map_file(lines) for name, lines in frontends.map_file_lines(plan).items()},
         **{
             frontends.crt_list_name(frontend): _encode_map_file(frontends.crt_list_entries(frontend))
@@ -114,35 +135,46 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         common_files[ingress_port.PASSTHROUGH_MAP] = _encode_map_file(passthrough_hosts)
     if mirrors.is_used_by_backends(plan.backends):
         common_files[mirrors.SCRIPT] = mirrors.lua_script(settings.socket, settings.timeout)
+    declarations = tuple(_file_declarations(common_files))
     empty_slots = {name: (None,) * len(backend_slots) for name, backend_slots in slots.items()}
-    layout = {**common_files, CONFIG: _encode_ascii_lines(_render_config(plan, empty_slots, settings, ""))}
-    digest = hashlib.sha256(msgspec.json.encode(layout, order="sorted")).hexdigest()[:16]
+    layout = hashlib.sha256()
+    for name, content in sorted(common_files.items()):
+        layout.update(f"{name} {len(content)}\n".encode())
+        layout.update(content)
+    for line in _render_config(plan, empty_slots, settings, "", declarations):
+        layout.update(f"{line}\n".encode())
+    digest = layout.hexdigest()[:16]
     return Files(
-        digest, {**common_files, CONFIG: _encode_ascii_lines(_render_config(plan, slots, settings, digest))}
+        digest,
+        {
+            **common_files,
+            CONFIG: _encode_ascii_lines(_render_config(plan, slots, settings, digest, declarations)),
+        },
     )
 
 
-def _guarded_backend_names(plan: Plan) -> set[str]:
-    return {backend.name for backend in plan.backends if backend.is_guarded}
+def _file_declarations(files: Mapping[str, bytes]) -> Iterator[str]:
+    """Yields unused ACLs that load the data files before any rule.
+
+    HAProxy looks for a file among all the files and conditions that it has read before it.
+    """
+    for name, content in files.items():
+        if name.startswith(("data-", "pattern-")):
+            is_map = name.startswith("data-") and re.search(rb" \\[0-9]\n\Z", content[-4:])
+            yield (
+                f"    acl files path,map_str({name}) -m found" if is_map else f"    acl files path -f {name}"
+            )
 
 
-def _sites_with_decoded_paths(plan: Plan) -> list[Site]:
-    """The sites whose paths are decoded before they are matched or checked."""
-    guarded_backends = _guarded_backend_names(plan)
-    return [
-        site
-        for site in plan.sites
-        if site.has_regex or any(route.backend in guarded_backends for route in site.routes)
-    ]
+def _regex_sites(plan: Plan) -> list[Site]:
+    return [site for site in plan.sites if site.has_regex and not site.alias_of]
 
 
 def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
-    guarded_backends = _guarded_backend_names(plan)
+    guarded_backends = {backend.name for backend in plan.backends if backend.is_guarded}
     return {
-        "closed.map": (f"{site.host} 1" for site in _sites_with_decoded_paths(plan)),
-        "guarded.map": (f"{name} 1" for name in sorted(guarded_backends)),
         "insecure.map": (f"{backend.name} 1" for backend in plan.backends if backend.allows_http),
-        **paths.regex_map_lines((site for site in plan.sites if site.has_regex), guarded_backends),
+        **paths.regex_map_lines(_regex_sites(plan), guarded_backends),
         **plan.files,
     }
 
@@ -165,11 +197,12 @@ def _encode_map_file(lines: Iterable[str]) -> bytes:
 
 def _encode_ascii_lines(lines: Iterable[str]) -> bytes:
     """Joins lines into a file. Raises: ValueError unless they are printable ASCII."""
-    entries = list(lines)
-    for line in entries:
+    content = bytearray()
+    for line in lines:
         if not (line.isascii() and line.isprintable()):
             raise ValueError(f"the line {line[:60]!r} has characters other than printable ASCII")
-    return "".join(f"{line}\n" for line in entries).encode("ascii")
+        content += f"{line}\n".encode()
+    return bytes(content)
 
 
 def _shared_https_frontend(plan: Plan, settings: Settings) -> Frontend | None:
@@ -187,14 +220,23 @@ def _max_header_bytes(plan: Plan, settings: Settings) -> int:
     return max(settings.header_bytes, plan.header_bytes, limits.ERROR_PAGE_BYTES + 4096 if has_pages else 0)
 
 
-def _path_map_lines(plan: Plan, *, is_prefix: bool) -> Iterator[str]:
-    for site in plan.sites:
-        for route in () if site.has_regex else site.routes:
-            if route.is_prefix is is_prefix:
-                yield f"{site.host}{route.path} {route.backend}"
+def _path_maps(plan: Plan) -> Iterator[tuple[str, Iterable[str]]]:
+    """Yields the maps of paths as they are written, and in their normal form."""
+    for name, is_prefix in (("exact.map", False), ("prefix.map", True)):
+        entries = [
+            (site.host, route.path, route.backend)
+            for site in plan.sites
+            if not (site.has_regex or site.alias_of)
+            for route in site.routes
+            if route.is_prefix is is_prefix
+        ]
+        yield name, (f"{host}{path} {backend}" for host, path, backend in entries)
+        yield f"normal-{name}", normalization.map_lines(entries)
 
 
-def _render_config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> Iterator[str]:
+def _render_config(
+    plan: Plan, slots: Slots, settings: Settings, generation: str, declarations: Sequence[str] = ()
+) -> Iterator[str]:
     has_mirrors = mirrors.is_used_by_backends(plan.backends)
     has_subrequests = subrequests.is_used_by_backends(plan.backends)
     scripts = [f"lua-load {mirrors.SCRIPT}"] if has_mirrors else []
@@ -213,6 +255,7 @@ def _render_config(plan: Plan, slots: Slots, settings: Settings, generation: str
         timeout=settings.timeout,
         metrics=settings.metrics,
     ).splitlines()
+    yield from declarations
     ingress_ports = _ingress_port_protocols(settings)
     for port, scheme in ingress_ports.items():
         gateways = next((frontend for frontend in plan.frontends if frontend.port == port), None)
@@ -245,6 +288,7 @@ def _render_config(plan: Plan, slots: Slots, settings: Settings, generation: str
             f"    {line}" for line in backend.lines if settings.has_filters or line != body_limit.FILTER
         )
         if backend.external_name:
+            yield f"    http-request add-header {normalization.LOOP_HEADER} {settings.cluster_id}"
             sni = f" sni str({backend.external_name})" if backend.protocol in ("https", "h2") else ""
             yield f"    server external 0.0.0.0:0{_server_options(backend, settings)}{sni}"
         yield from (
@@ -282,7 +326,11 @@ def _render_http_routing(
     """Renders HTTP routing: Ingresses with a host first, then Gateways, then catch-all Ingresses."""
     if settings.access_log:
         yield from ("    log global", "    option httplog")
-    yield from _HOST.splitlines()
+    yield "    acl has_backend var(txn.backend) -m found"
+    yield from (f"    {line}" for line in normalization.frontend_rules())
+    # An ExternalName that names a node would loop, or pass allowlists with the node's address.
+    is_own = f"{{ req.hdr({normalization.LOOP_HEADER}) -m str {settings.cluster_id} }}"
+    yield f"    http-request return status 508 if {is_own}"
     if ingresses:
         yield from _SITE.splitlines()
     if gateways is not None:
@@ -291,9 +339,11 @@ def _render_http_routing(
         yield from (f"    {line}" for line in lookup_rules)
     if ingresses:
         yield from _ROUTING.splitlines()
-        if _sites_with_decoded_paths(plan):
-            yield from _CLOSED.splitlines()
-        if regex_sites := [site for site in plan.sites if site.has_regex]:
+        checks = normalization.same_backend_rules(
+            "txn.site", "normal-exact.map", "normal-prefix.map", "has_site"
+        )
+        yield from (f"    {line}" for line in checks)
+        if regex_sites := _regex_sites(plan):
             yield from (f"    {line}" for line in paths.map_lookup_rules(regex_sites))
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
@@ -368,6 +418,8 @@ global
     log stdout format raw daemon info
     stats socket {socket} mode 600 level admin expose-fd listeners
     maxconn {max_connections}
+    # Fewer file descriptors than connections and listeners could need must not prevent a start.
+    no strict-limits
     # A process that a reload has replaced ends with its last connection, at the latest then.
     hard-stop-after 1h
     ssl-default-bind-options ssl-min-ver TLSv1.2
@@ -403,12 +455,6 @@ frontend metrics
     http-request use-service prometheus-exporter if {{ path /metrics }}
     http-request return status 404"""
 
-_HOST = """\
-    acl has_backend var(txn.backend) -m found
-    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),rtrim(.),lower
-    http-request capture var(txn.host) len 100
-    http-request set-var(txn.path) path"""
-
 _SITE = """\
     acl has_site var(txn.site) -m found
     http-request set-var(txn.site) var(txn.host),map_str(hosts.map)
@@ -419,19 +465,6 @@ _ROUTING = """\
     http-request set-var(txn.site) str(*) if !has_site !has_backend !{ var(txn.named) -m found }
     http-request set-var(txn.backend) var(txn.site),concat(,txn.path),map_str(exact.map) if !has_backend
     http-request set-var(txn.backend) var(txn.site),concat(,txn.path,/),map_beg(prefix.map) if !has_backend"""
-
-_CLOSED = """\
-    # An application may read /%61dmin, //admin or /x/../admin as the closed path /admin.
-    acl is_closed var(txn.site),map_str(closed.map) -m found
-    acl has_to var(txn.to) -m found
-    http-request set-var(txn.plain) path,url_dec,regsub(/+,/,g) if is_closed
-    http-request return status 403 if is_closed !{ var(txn.plain) -m found }
-    http-request return status 403 if is_closed { path -m sub %00 }
-    http-request return status 403 if is_closed { var(txn.plain),concat(/) -m sub /./ /../ }
-    http-request set-var(txn.to) var(txn.site),concat(,txn.plain),map_str(exact.map) if is_closed
-    http-request set-var(txn.to) var(txn.site),concat(,txn.plain,/),map_beg(prefix.map) if is_closed !has_to
-    acl is_same var(txn.to),strcmp(txn.backend) eq 0
-    http-request return status 403 if { var(txn.to),map_str(guarded.map) -m found } !is_same"""
 
 _NOT_FOUND = (
     '    http-request return status 404 content-type text/plain string "404 page not found" if !has_backend'

@@ -7,6 +7,7 @@ its generation in ``description``, so no state is kept here.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import re
@@ -17,6 +18,7 @@ from pathlib import Path
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import safe_remove
+from control_plane.lib.gateway import limits
 from control_plane.node.gateway.haproxy_config import CONFIG, Files
 
 log = logging.getLogger(__name__)
@@ -24,6 +26,8 @@ log = logging.getLogger(__name__)
 _INVALID_CONFIG_CODES = (1, -signal.SIGSEGV, -signal.SIGABRT)
 """HAProxy's exit code for a configuration that it rejects, or crashes on."""
 _RESPONSE_TIMEOUT = 10.0
+_CHECK_TIMEOUT = 120.0
+"""Seconds to validate the largest configuration that the budgets allow, on a busy node."""
 _RELOAD_TIMEOUT = 20.0
 """Seconds for a new process to read its files and take over the ports."""
 _COMMANDS_PER_BATCH = 50
@@ -75,7 +79,7 @@ class Process:
         os.replace(link, self._current_directory)
         for entry in self._directory.iterdir():
             if entry.is_dir() and not entry.is_symlink() and entry != target:
-                safe_remove.remove_tree(entry)
+                await asyncio.to_thread(safe_remove.remove_tree, entry)
 
     async def validation_error(self, files: Files) -> str:
         """Returns HAProxy's validation error for the files, or an empty string.
@@ -90,13 +94,12 @@ class Process:
 
     async def _write_and_validate(self, files: Files, target: Path) -> str:
         """Writes the files to ``target`` and returns HAProxy's validation error, if any."""
-        safe_remove.remove_tree(target)
-        target.mkdir(mode=0o700)
-        for name, content in files.contents.items():
-            _write_private_file(target / name, content)
+        await asyncio.to_thread(_write_directory, target, files)
         try:
             # HAProxy resolves backend certificate paths against its working directory.
-            await subprocesses.run("haproxy", "-C", str(target), "-c", "-f", str(target / CONFIG))
+            await subprocesses.run(
+                "haproxy", "-C", str(target), "-c", "-f", str(target / CONFIG), timeout=_CHECK_TIMEOUT
+            )
         except subprocesses.CommandError as error:
             if error.code not in _INVALID_CONFIG_CODES:
                 raise
@@ -133,6 +136,41 @@ class Process:
             await self._clock.sleep(0.05)
         raise HAProxyError("HAProxy kept its old configuration; see its log for the reason")
 
+    async def stop_surplus_processes(self) -> None:
+        """Stops old processes beyond the limit, those with the fewest connections first.
+
+        ``mworker-max-reloads`` would also close long connections while there are only a few processes.
+
+        Raises: HAProxyError, OSError.
+        """
+        listing = await self._list_processes()
+        pids = re.findall(r"^(\d+) +worker ", listing.partition("# old workers")[2], re.MULTILINE)
+        if len(pids) <= limits.OLD_PROCESSES:
+            return
+        connections = {}
+        for pid in pids:
+            info = await _send_command(self._master_socket, f"@!{pid} show info")
+            if match := re.search(r"^CurrConns: (\d+)", info, re.MULTILINE):  # Otherwise it has exited.
+                connections[pid] = int(match[1])
+        for pid in sorted(connections, key=connections.__getitem__, reverse=True)[limits.OLD_PROCESSES :]:
+            log.warning(
+                "too many old HAProxy processes: closing the %d connections of %s", connections[pid], pid
+            )
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGTERM)
+
+    async def _list_processes(self) -> str:
+        """The master is unavailable for a moment after a reload. Raises: HAProxyError."""
+        deadline = self._clock.monotonic() + _RELOAD_TIMEOUT
+        while self._clock.monotonic() < deadline:
+            try:
+                if "# workers" in (listing := await _send_command(self._master_socket, "show proc")):
+                    return listing
+            except HAProxyError as error:
+                log.debug("the master is restarting: %s", error)
+            await self._clock.sleep(0.05)
+        raise HAProxyError("HAProxy's master does not list its processes; see its log for the reason")
+
     async def send_commands(self, commands: Sequence[str]) -> None:
         """Sends Runtime API commands in batches.
 
@@ -150,6 +188,13 @@ async def installed_version() -> tuple[int, int]:
     """Returns the major and minor version of the installed HAProxy. Raises: CommandError, OSError."""
     match = re.search(rb"version (\d+)\.(\d+)", await subprocesses.run("haproxy", "-v"))
     return (int(match[1]), int(match[2])) if match else (0, 0)
+
+
+def _write_directory(target: Path, files: Files) -> None:
+    safe_remove.remove_tree(target)
+    target.mkdir(mode=0o700)
+    for name, content in files.contents.items():
+        _write_private_file(target / name, content)
 
 
 def _write_private_file(path: Path, content: bytes) -> None:

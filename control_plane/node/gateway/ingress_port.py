@@ -27,10 +27,13 @@ def crt_list_entries(plan: Plan, gateways: Frontend | None) -> Iterator[str]:
     for name in by_name.keys() - site_hosts:
         if bundle := ca_bundle_by_host.get(hosts.wildcard_for(name)):
             ca_bundle_by_host[name] = bundle
+    hosts_by_wildcard: dict[str, list[str]] = {}
+    for name in sorted(site_hosts):
+        hosts_by_wildcard.setdefault(hosts.wildcard_for(name), []).append(name)
     for host, bundle in sorted(ca_bundle_by_host.items()):
         certificate = by_name.get(host) or by_name.get(hosts.wildcard_for(host)) or default
         crl = f" crl-file {bundle.name}.crl" if bundle.crl else ""
-        subdomains = sorted(name for name in site_hosts - {host} if hosts.wildcard_for(name) == host)
+        subdomains = [name for name in hosts_by_wildcard.get(host, ()) if name != host]
         names = " !".join((host, *subdomains))
         yield f"{certificate}.pem [ca-file {bundle.name}.pem{crl} verify optional] {names}"
         # Hosts that the wildcard no longer covers keep its certificate.

@@ -36,6 +36,7 @@ class EchoPod(http.server.ThreadingHTTPServer):
 
 class _EchoHandler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
     server: EchoPod
 
     def do_GET(self) -> None:

@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import http.client
 import json
+import os
 import socket
 import ssl
 import subprocess
@@ -150,6 +151,12 @@ class Proxy:
         return response.status, response.getheader("Location") or (
             json.loads(content) if response.status == 200 else content
         )
+
+    def cpu_seconds(self) -> float:
+        """The CPU time that HAProxy has used."""
+        assert self._process is not None
+        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def pod(self, *arguments: Any, **options: Any) -> str:
         """Returns the name of the pod that responds, or else the status."""

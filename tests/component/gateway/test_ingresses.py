@@ -78,7 +78,7 @@ def test_ingress_paths_cannot_inject_haproxy_configuration(ingress_env: IngressE
         assert status in (200, 404), path
     ingress_env.wait_for_response_from("text.example", "/line%0A%20%20%20%20bind%20:81/x", "text")
     ingress_env.wait_for_response_from("text.example", "/%C3%BC{}", "text")
-    ingress_env.wait_for_response_from("text.example", "/%[src]", "text")
+    assert ingress_env.send_request("text.example", "/%[src]")[0] == 403  # It is not valid percent-encoding.
 
 
 def test_ingress_tls_secret_is_served_and_broken_one_affects_no_other_host(

@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from control_plane.lib.gateway import limits
+from control_plane.lib.gateway import forwarded_headers, limits
 from control_plane.lib.gateway.escaping import escape_log_format
-from control_plane.lib.gateway.model import Backend, short_hash
+from control_plane.lib.gateway.model import Backend, content_hash
 from control_plane.lib.gateway.nginx import outbound, snippet_rules, subrequests, variables
 from control_plane.lib.gateway.nginx.options import Access, ExternalAuth, RateLimits
 from control_plane.lib.gateway.nginx.output import Output, password_key
@@ -39,7 +39,7 @@ def rate_limit_rules(rates: RateLimits, ingress: str, output: Output) -> Iterato
 
 
 def _source_range_acl(networks: tuple[str, ...], output: Output) -> str:
-    return f"{{ src -f {output.add_data_file(networks)} }}"
+    return output.source_acl(networks)
 
 
 def access_rules(access: Access, namespace: str, host: str, output: Output) -> Iterator[str]:
@@ -84,7 +84,7 @@ def _basic_auth_rules(key: str, untrusted_condition: str, output: Output) -> Ite
     """Set ``txn.basic``. A table that all threads share remembers the hashes of accepted credentials."""
     line = f"stick-table type binary len 32 size {limits.CACHED_CREDENTIALS}"
     table = output.add_backend(Backend("_accepted_credentials", lines=(line,)))
-    version = short_hash((key, output.password_hashes[key]))
+    version = output.password_version(key)
     yield f"http-request set-var(txn.credentials) req.fhdr(authorization),concat({version}),sha2(256)"
     yield f"http-request set-var(txn.basic) int(200) if {{ var(txn.credentials),in_table({table}) }}"
     yield f"{subrequests.BASIC} {key} if {untrusted_condition} !{_BASIC_OK}"
@@ -95,8 +95,9 @@ def _external_auth_rules(
     auth: ExternalAuth, host: str, untrusted_condition: str, challenge: str, output: Output
 ) -> Iterator[str]:
     service = output.add_backend(_auth_service_backend(auth, host))
-    # NGINX drops these, because many applications read X_User as X-User.
+    # NGINX drops these, because many applications read X_User and X.User as X-User.
     yield "http-request del-header _ -m sub"
+    yield from forwarded_headers.PUNCTUATION_RULES
     is_first = f"!{{ req.fhdr({_SUBREQUEST_HEADER}) -m found }}"
     header_names = ",".join((*auth.response_headers, *auth.variable_headers))
     yield f"{subrequests.EXTERNAL} {service} ,{header_names} if {untrusted_condition} {is_first}"
@@ -112,7 +113,8 @@ def _external_auth_rules(
     yield f"http-request return status 500 if {untrusted_condition} !{_EXTERNAL_OK}"
     for number, name in enumerate(auth.response_headers, start=1):
         value = f"var(txn.auth_header{number})"
-        yield f"http-request del-header {name}"
+        for spelling in dict.fromkeys((name, re.sub("[_.]", "-", name))):
+            yield f"http-request del-header {spelling}"
         yield f"http-request set-header {name} %[{value}] if {{ {value} -m found }}"
     if_success = "" if auth.always_set_cookie else " { status lt 400 }"
     for number in range(1, limits.AUTH_COOKIES + 1):
@@ -150,4 +152,4 @@ def _auth_service_backend(auth: ExternalAuth, rule_host: str) -> Backend:
         "http-reuse always",
         f"server auth 0.0.0.0:0{tls}",
     )
-    return Backend(f"_auth_{short_hash(lines)}", lines=lines)
+    return Backend(f"_auth_{content_hash(lines)}", lines=lines)

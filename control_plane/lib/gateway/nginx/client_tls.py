@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from control_plane.lib.gateway.nginx import rewrites, variables
 from control_plane.lib.gateway.nginx.options import ClientTls
 from control_plane.lib.gateway.nginx.output import Output
-from control_plane.lib.gateway.nginx.paths import STEP_LIMIT
 
 _SUBJECT = variables.haproxy_sample("ssl_client_s_dn")
 _HAS_CERTIFICATE = "{ ssl_c_used }"
@@ -31,7 +30,9 @@ def client_certificate_rules(client: ClientTls, output: Output) -> Iterator[str]
         error_redirect = rewrites.redirect_rule(302, client.error_page) if client.error_page else ""
         yield f"{error_redirect or 'http-request return status 400'} if !{_HAS_CERTIFICATE}"
     if client.subject:
-        file = output.add_data_file((f"{STEP_LIMIT}^.*?(?:{client.subject})",))
+        guards, line = rewrites.guarded_pattern(_SUBJECT, f".*?(?:{client.subject})", output, shares=4)
+        yield from guards
+        file = output.add_data_file((line,))
         yield f"http-request return status 403 if !{{ {_SUBJECT} -m reg -f {file} }}"
     yield "http-request set-header ssl-client-verify NONE"
     headers = {

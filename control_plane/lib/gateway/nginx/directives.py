@@ -7,15 +7,14 @@ from collections.abc import Iterator
 
 import msgspec
 
-from control_plane.lib.gateway import limits
+from control_plane.lib.gateway import limits, match_cost
 from control_plane.lib.gateway.escaping import escape_log_format
-from control_plane.lib.gateway.model import Backend, short_hash
+from control_plane.lib.gateway.model import Backend, content_hash, short_hash
 from control_plane.lib.gateway.nginx import (
     access,
     body_limit,
     client_tls,
     error_pages,
-    paths,
     rewrites,
     snippet_rules,
     snippets,
@@ -70,7 +69,7 @@ def backend_for_location(base: Backend, location: Location, output: Output, cana
         )
         host_options = msgspec.structs.replace(host_options, client_tls=None)
     location = msgspec.structs.replace(location, options=options, host_options=host_options)
-    snippet = snippet_rules.Rules((host_options.snippet, options.snippet), output)
+    snippet = snippet_rules.Rules((host_options.snippet, options.snippet), output, location.host)
     lines = (*_location_rules(location, snippet, output, canary_role), *base.lines)
     variant = msgspec.structs.replace(
         base,
@@ -89,14 +88,22 @@ def backend_for_location(base: Backend, location: Location, output: Output, cana
         variant.allows_http,
         canary_role and (canary_role, location.ingress, location.host, location.path),
     )
-    return msgspec.structs.replace(variant, name=f"{base.name}_{short_hash(identity)}")
+    return msgspec.structs.replace(variant, name=f"{base.name}_{content_hash(identity)}")
+
+
+def path_variant(options: Options, path: str) -> tuple[str, bool, bool]:
+    """Return what a backend's rules take from the path. Paths for which it is equal share their backend."""
+    needs_path = "$" in f"{options.rewrite}{options.forwarded_prefix}{options.redirect}" or (
+        options.affinity and not options.affinity.path
+    )
+    return path if needs_path else "", path.startswith(_ACME), options.rewrite == path
 
 
 def redirect_backend(code: int, location: str) -> Backend:
     """Return a backend that only redirects."""
     rule = rewrites.redirect_rule(code, location)
     return Backend(
-        f"_redirect_{short_hash((code, location))}",
+        f"_redirect_{content_hash((code, location))}",
         lines=(*variables.variable_setup_rules((rule,), {}), rule),
     )
 
@@ -127,11 +134,11 @@ def _location_rules(
     yield from snippet.early_request_rules()
     not_rewritten = snippet_rules.NOT_REWRITTEN if snippet.rewrites_path else "TRUE"
     if location.pattern:
-        templates = (
-            f"{options.rewrite} {options.forwarded_prefix} {options.redirect[1] if options.redirect else ''}"
-        )
-        for group in sorted(values.capture_groups(templates)):
-            yield from rewrites.capture_rules(f"(?i:{location.pattern})", group, output, not_rewritten)
+        groups = options.path_captures
+        for group in groups:
+            yield from rewrites.capture_rules(
+                f"(?i:{location.pattern})", group, output, not_rewritten, len(groups)
+            )
     if options.redirect:
         yield rewrites.redirect_rule(*options.redirect)
     if options.body_size:
@@ -224,8 +231,11 @@ def canary_rules(
         choices.append(("str(always)", f"{{ {header},hex -m str {canary.value.encode().hex().upper()} }}"))
     elif canary.header and canary.pattern:
         # Anchored, because the step limit starts again at each position of an unanchored search.
-        file = output.add_data_file((f"{paths.STEP_LIMIT}^.*?(?:{canary.pattern})",))
-        choices.append(("str(always)", f"{{ {header} -m reg -f {file} }}"))
+        pattern = f".*?(?:{canary.pattern})"
+        estimate = match_cost.estimate(pattern)
+        length = match_cost.max_length(estimate.cost, 2)
+        file = output.add_data_file((match_cost.limited(pattern, estimate.step_limit(length)),))
+        choices.append(("str(always)", f"{{ {header},length le {length} }} {{ {header} -m reg -f {file} }}"))
     elif canary.header:
         choices.append(always_or_never_condition(header))
     if canary.cookie:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from control_plane.lib.gateway.model import Backend, short_hash
+from control_plane.lib.gateway.model import Backend, content_hash
 from control_plane.lib.gateway.nginx import subrequests
 from control_plane.lib.gateway.nginx.output import Output
 from control_plane.lib.gateway.nginx.variables import to_haproxy_log_format
@@ -26,7 +26,7 @@ def intercept_error_rules(codes: Sequence[int], default: Backend | None, output:
     if default is not None:
         lines = ("http-request set-pathq /",)
         error_backend = msgspec.structs.replace(
-            default, name=f"{default.name}_{short_hash(lines)}", lines=lines
+            default, name=f"{default.name}_{content_hash(lines)}", lines=lines
         )
         yield "http-request set-var(txn.accept) req.fhdr(accept,1)"
         yield "http-request set-var(txn.http_host) req.fhdr(x-forwarded-host)"

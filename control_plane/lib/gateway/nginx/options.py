@@ -174,6 +174,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     @property
+    def path_captures(self) -> list[str]:
+        """The groups of the path's regular expression that annotations use."""
+        templates = f"{self.rewrite} {self.forwarded_prefix} {self.redirect[1] if self.redirect else ''}"
+        return sorted(values.capture_groups(templates))
+
+    @property
     def restricts_host_access(self) -> bool:
         return bool(self.client_tls or self.host_snippet.restricts_access)
 

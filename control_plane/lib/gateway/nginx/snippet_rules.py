@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 
-from control_plane.lib.gateway import forwarded_headers, limits
-from control_plane.lib.gateway.nginx import rewrites, variables
+from control_plane.lib.gateway import forwarded_headers, normalization
+from control_plane.lib.gateway.nginx import paths, rewrites, variables
 from control_plane.lib.gateway.nginx.output import Output
-from control_plane.lib.gateway.nginx.paths import STEP_LIMIT
 from control_plane.lib.gateway.nginx.snippets import Condition, Header, Snippet, Step
 
 #: No step of a snippet has rewritten the path.
 NOT_REWRITTEN = "!{ var(txn.step) -m found }"
+_IS_MOVED = "{ var(txn.moved) -m found }"
+_PHASES = ("server", "block", "path")
 _SUCCESS = "{ status 200 201 204 206 301 302 303 304 307 308 }"
 _DECODED_PATH = "var(txn.plain)"
 
@@ -30,11 +32,16 @@ def request_header_rules(headers: Iterable[Header], acl: str = "TRUE") -> Iterat
 class Rules:
     """The rules of a host's and a path's snippets. Each method yields those of one phase."""
 
-    def __init__(self, snippets: Sequence[Snippet], output: Output) -> None:
+    def __init__(self, snippets: Sequence[Snippet], output: Output, host: str = "") -> None:
         self._snippets = snippets
+        self._host = host
         self._output_collector = output
         self._headers = [header for snippet in snippets for header in snippet.headers]
-        self._rewrite_steps = [step for snippet in snippets for step in snippet.steps]
+        self._rewrite_steps = sorted(
+            (step for snippet in snippets for step in snippet.steps),
+            key=lambda step: _PHASES.index(step.phase),
+        )
+        self._changes_route = any(snippet.changes_route for snippet in snippets)
         conditions = [
             *(condition for header in self._headers for condition in header.conditions),
             *(condition for step in self._rewrite_steps for condition in step.conditions),
@@ -42,7 +49,9 @@ class Rules:
         self._condition_numbers = {
             condition: number for number, condition in enumerate(dict.fromkeys(conditions))
         }
-        self.rewrites_path = any(not step.status for step in self._rewrite_steps)
+        # The conditions share the budget for matching, and are evaluated again after a server's rewrite.
+        self._shares = max(len(self._condition_numbers), 1) * (2 if self._changes_route else 1)
+        self.rewrites_path = any(not step.status and step.phase == "path" for step in self._rewrite_steps)
         self.is_guarded = bool(conditions) or any(snippet.restricts_access for snippet in snippets)
         """Whether the frontend must decode the path, and reject other spellings of it."""
 
@@ -53,16 +62,42 @@ class Rules:
         yield from variables.save_variable_rules(
             name for header in self._headers for name in variables.variable_names(header.value)
         )
+        if any(header.action == "request" for header in self._headers):
+            yield from forwarded_headers.PUNCTUATION_RULES
         for condition in self._condition_numbers:
             yield from self._condition_rules(condition)
+        yield from self._step_rules(("server",), "txn.moved")
+        if self._changes_route:
+            yield from self._reroute_rules()
+        yield from self._step_rules(("block", "path"), "txn.step")
+
+    def _step_rules(self, phases: tuple[str, ...], variable: str) -> Iterator[str]:
+        """Respond, or set ``variable`` to the number of the first step that rewrites the path."""
         for number, step in enumerate(self._rewrite_steps):
-            acl = f"{NOT_REWRITTEN} {self._conditions_acl(step.conditions)}"
-            for group in sorted(variables.capture_groups(step.target)):
-                yield from self._capture_rules(step.conditions[-1], group, acl)
+            if step.phase not in phases:
+                continue
+            acl = f"!{{ var({variable}) -m found }} {self._conditions_acl(step.conditions)}"
+            groups = sorted(variables.capture_groups(step.target))
+            for group in groups:
+                yield from self._capture_rules(step.conditions[-1], group, acl, len(groups))
             if step.status:
                 yield f"{_response_rule(step)} if {acl}"
             else:
-                yield f"http-request set-var(txn.step) int({number}) if {acl}"
+                yield f"http-request set-var({variable}) int({number}) if {acl}"
+
+    def _reroute_rules(self) -> Iterator[str]:
+        """Apply a server's rewrite. All later checks see the new path, as in NGINX."""
+        yield from self._set_path_rules("server", "txn.moved")
+        yield from normalization.path_rules()
+        yield from paths.same_route_rules(self._host, _IS_MOVED)
+        for condition, number in self._condition_numbers.items():
+            yield f"http-request unset-var(txn.match{number})"
+            yield from self._condition_rules(condition)
+
+    def _set_path_rules(self, phase: str, variable: str) -> Iterator[str]:
+        for number, step in enumerate(self._rewrite_steps):
+            if not step.status and step.phase == phase:
+                yield from rewrites.set_path_rules(step.target, f"{{ var({variable}) -m int {number} }}")
 
     def access_rules(self) -> Iterator[str]:
         for snippet in self._snippets:
@@ -72,17 +107,13 @@ class Rules:
                     allowed_networks += rule.networks
                     continue
                 exempt_condition = (
-                    f" !{{ src -f {self._output_collector.add_data_file(allowed_networks)} }}"
-                    if allowed_networks
-                    else ""
+                    f" !{self._output_collector.source_acl(allowed_networks)}" if allowed_networks else ""
                 )
-                denied_condition = f"{{ src -f {self._output_collector.add_data_file(rule.networks)} }}"
+                denied_condition = self._output_collector.source_acl(rule.networks)
                 yield f"http-request return status 403 if {denied_condition}{exempt_condition}"
 
     def rewrite_rules(self) -> Iterator[str]:
-        for number, step in enumerate(self._rewrite_steps):
-            if not step.status:
-                yield from rewrites.set_path_rules(step.target, f"{{ var(txn.step) -m int {number} }}")
+        return self._set_path_rules("path", "txn.step")
 
     def header_rules(self) -> Iterator[str]:
         # Pods' headers are hidden first, whatever the order of the directives.
@@ -112,30 +143,32 @@ class Rules:
         return " ".join(acl_tests) or "TRUE"
 
     def _condition_rules(self, condition: Condition) -> Iterator[str]:
-        subject, pattern = _condition_sample(condition), _anchored_pattern(condition)
+        subject = _condition_sample(condition)
+        # A search finds the same without a leading `.*`, which would make it quadratic.
+        pattern = "(?s:.*?)" + re.sub(r"^(\(\?i?:)\.\*(?![?+*{])", r"\1", condition.pattern)
         set_match_rule = f"http-request set-var(txn.match{self._condition_numbers[condition]}) bool(1)"
-        # A pattern that reaches the step limit does not match, which would skip a `deny`. This one has an
-        # empty alternative, so it fails only by reaching its lower limit.
-        check = self._output_collector.add_data_file(
-            (f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2})^(?:{pattern}|)",)
-        )
+        if condition.variable.startswith(("arg_", "cookie_")):
+            # An ACL would try every occurrence, and NGINX reads the first.
+            yield "http-request unset-var(txn.subject)"
+            yield f"http-request set-var(txn.subject) {subject}"
+            subject = "var(txn.subject)"
+        guards, line = rewrites.guarded_pattern(subject, pattern, self._output_collector, shares=self._shares)
+        yield from guards
         has_value = f"{{ {subject} -m len gt 0 }}"
-        yield f"http-request return status 400 if {has_value} !{{ {subject} -m reg -f {check} }}"
-        file = self._output_collector.add_data_file((f"{STEP_LIMIT}^{pattern}",))
+        file = self._output_collector.add_data_file((line,))
         yield f"{set_match_rule} if {{ {subject} -m reg -f {file} }}"
         # In NGINX, a missing value is the empty string.
         yield f"{set_match_rule} if !{has_value} {{ str(x),regsub(x,) -m reg -f {file} }}"
 
-    def _capture_rules(self, condition: Condition, group: str, acl: str) -> Iterator[str]:
+    def _capture_rules(self, condition: Condition, group: str, acl: str, shares: int) -> Iterator[str]:
+        pattern, output = _anchored_pattern(condition), self._output_collector
         if condition.variable == "uri":
-            yield from rewrites.capture_rules(
-                _anchored_pattern(condition), group, self._output_collector, acl
-            )
+            yield from rewrites.capture_rules(pattern, group, output, acl, shares)
             return
-        file = self._output_collector.add_data_file(
-            (rf"{STEP_LIMIT}^{_anchored_pattern(condition)} \{group}",)
-        )
         sample = _condition_sample(condition)
+        guards, line = rewrites.guarded_pattern(sample, pattern, output, acl, 2 * shares)
+        yield from guards
+        file = output.add_data_file((rf"{line} \{group}",))
         yield f"http-request set-var(txn.group{group}) {sample},map_regm({file}) if {acl}"
 
 

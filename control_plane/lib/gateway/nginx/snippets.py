@@ -42,6 +42,8 @@ class Step(msgspec.Struct, frozen=True):
     target: str = ""
     keeps_query: bool = False
     conditions: tuple[Condition, ...] = ()
+    phase: Literal["server", "block", "path"] = "path"
+    """NGINX runs a server's steps, then chooses a ``location`` block or else the Ingress's path."""
 
 
 class SourceRule(msgspec.Struct, frozen=True):
@@ -65,6 +67,11 @@ class Snippet(msgspec.Struct, frozen=True):
     @property
     def restricts_access(self) -> bool:
         return bool(self.sources or self.steps)
+
+    @property
+    def changes_route(self) -> bool:
+        """Whether it rewrites the path before NGINX would choose a location."""
+        return any(step.phase == "server" and not step.status for step in self.steps)
 
 
 EMPTY = Snippet()
@@ -168,8 +175,17 @@ class _SnippetReader:
             if block_directive.name == "if"
             else _parse_location_condition(block_directive.arguments)
         )
+        first_step = len(self._rewrite_steps)
         for directive in block:
             self._read_directive(directive, (*outer_conditions, condition))
+        if block_directive.name == "location":
+            # `rewrite ... break` stays in this block, which has no pod to pass the request to.
+            self._rewrite_steps[first_step:] = [
+                msgspec.structs.replace(
+                    step if step.status else Step(403, "", False, step.conditions), phase="block"
+                )
+                for step in self._rewrite_steps[first_step:]
+            ]
         # A location without proxy_pass serves no pod, so it must answer all of its requests.
         if block_directive.name == "location" and not any(
             child.name in ("return", "deny") for child in block
@@ -243,7 +259,8 @@ class _SnippetReader:
             conditions and variables.is_safe_in_url(conditions[-1].variable) and not conditions[-1].is_negated
         ):
             raise ValueError("capture groups need a regular expression for the path, query or host")
-        self._rewrite_steps.append(msgspec.structs.replace(step, conditions=conditions))
+        phase = "server" if self._context == "server" else "path"
+        self._rewrite_steps.append(msgspec.structs.replace(step, conditions=conditions, phase=phase))
         return True
 
     def _read_setting_directive(self, name: str, arguments: Sequence[str]) -> bool:

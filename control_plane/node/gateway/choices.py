@@ -1,0 +1,110 @@
+"""Renders the rules that choose among a path's backends by method, header, query and regular expression."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from control_plane.lib.gateway import match_cost
+from control_plane.lib.gateway.match_cost import Cost
+from control_plane.lib.gateway.model import Choice, Condition, Frontend, content_hash
+
+#: Looking for one header among a hundred.
+_HEADER_COST = Cost(2000)
+#: A line of HAProxy's configuration has at most 64 words.
+_ACLS_PER_LINE = 6
+
+
+def target_name(choices: tuple[Choice, ...]) -> str:
+    """Returns the only target, or a placeholder name if conditions have to choose one."""
+    if len(choices) == 1 and not choices[0].conditions:
+        return choices[0].target
+    return f"choice-{content_hash(choices)}"
+
+
+class ChoiceRules:
+    """A frontend's rules that replace the placeholders in ``txn.backend``, and their pattern files."""
+
+    def __init__(self, frontend: Frontend) -> None:
+        self.files: dict[str, list[str]] = {}
+        lists = {target_name(path.choices): path.choices for vhost in frontend.places for path in vhost.paths}
+        self.lines = [
+            rule
+            for name, choices in sorted(lists.items())
+            if name.startswith("choice-")
+            for rule in self._list_rules(f"{{ var(txn.backend) -m str {name} }}", choices)
+        ]
+        if self.lines:
+            self.lines.append("http-request unset-var(txn.backend) if { var(txn.backend) -m beg choice- }")
+
+    def _list_rules(self, is_undecided: str, choices: tuple[Choice, ...]) -> Iterator[str]:
+        conditions = [condition for choice in choices for condition in choice.conditions]
+        length = match_cost.max_length(match_cost.total(map(_cost, conditions)))
+        refuse = f"http-request return status 400 if {is_undecided}"
+        if length < 0:
+            yield refuse
+            return
+        if length < match_cost.UNLIMITED:
+            for subject in dict.fromkeys(filter(None, map(_scanned_subject, conditions))):
+                yield f"{refuse} {{ {subject},length gt {length} }}"
+        # Reaching the step limit counts as no match, which would give the request to another rule.
+        for condition in dict.fromkeys(conditions):
+            if condition.is_pattern and (
+                estimate := match_cost.estimate(condition.value)
+            ).can_reach_step_limit(length):
+                check = self._pattern_acl(
+                    condition, match_cost.step_check(condition.value, estimate.step_limit(length))
+                )
+                yield f"{refuse} {{ {_sample(condition)} -m found }} !{check}"
+        step = 0
+        for choice in choices:
+            # Named ACLs would be shorter, but HAProxy needs quadratic time to read many of them.
+            acls = [self._condition_acl(condition, length) for condition in choice.conditions]
+            while len(acls) > _ACLS_PER_LINE:
+                step += 1
+                first_acls = " ".join(acls[:_ACLS_PER_LINE])
+                yield f"http-request set-var(txn.passed) int({step}) if {is_undecided} {first_acls}"
+                acls[:_ACLS_PER_LINE] = [f"{{ var(txn.passed) -m int {step} }}"]
+            yield " ".join(
+                (f"http-request set-var(txn.backend) str({choice.target}) if", is_undecided, *acls)
+            )
+
+    def _condition_acl(self, condition: Condition, length: int) -> str:
+        """User input is compared in hexadecimal or read from a file, never inlined."""
+        if condition.is_pattern:
+            steps = match_cost.estimate(condition.value).step_limit(length)
+            return self._pattern_acl(condition, match_cost.limited(condition.value.removeprefix("^"), steps))
+        value = condition.value.encode()
+        if condition.kind == "end":
+            return f"{{ path,hex -m end {value.hex().upper()} }}"
+        return f"{{ {_sample(condition)},bytes(0,{len(value) + 1}),hex -m str {value.hex().upper()} }}"
+
+    def _pattern_acl(self, condition: Condition, line: str) -> str:
+        name = f"pattern-{content_hash(line)}"
+        self.files[name] = [line]
+        return f"{{ {_sample(condition)} -m reg -f {name} }}"
+
+
+def _sample(condition: Condition) -> str:
+    """A pattern sees only the first of repeated headers, because each would cost as much again."""
+    return {
+        "method": "method",
+        "path": "path",
+        "end": "path",
+        "header": f"req.fhdr({condition.name}{',1' if condition.is_pattern else ''})",
+        "query": f"url_param({condition.name}),url_dec(1)",
+    }[condition.kind]
+
+
+def _scanned_subject(condition: Condition) -> str:
+    """Returns the sample whose length decides what the condition costs, if there is one."""
+    if condition.kind == "query":
+        return "query"
+    return _sample(condition) if condition.is_pattern or condition.kind == "end" else ""
+
+
+def _cost(condition: Condition) -> Cost:
+    cost = match_cost.estimate(condition.value).cost if condition.is_pattern else Cost()
+    if condition.kind == "query":
+        # The query is searched and decoded, and every third character can start another occurrence.
+        return cost.plus(Cost(0, 8 + cost.constant / 3))
+    return cost.plus(Cost(0, 2) if condition.kind == "end" else _HEADER_COST)

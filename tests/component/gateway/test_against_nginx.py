@@ -1,0 +1,224 @@
+"""Generated requests, sent to HAProxy and to Debian's nginx: the gateway never serves what nginx refuses."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import random
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.component.gateway.proxy import Proxy
+from tests.gateways import gateway, ingress, listener, route, rule
+from tests.ports import free_port
+from tests.waiting import eventually
+
+CLOSED = {"allowlist_source_range": "192.0.2.1"}
+MOVE = "rewrite ^/old/(.*)$ /$1 break;"
+DENY = "location ~ ^/admin(/.*)?$ { deny all; }"
+NEEDS_KEY = 'if ($http_x_key != "k") { return 403; }'
+NESTED = "rewrite ^/(.*)$ /$1 break; location /admin { deny all; }"
+OBJECTS = (
+    ingress("open", "app.test", {"/": "a"}),
+    ingress("admin", "app.test", {"/admin": "b"}, **CLOSED),
+    ingress("closed", "closed.test", {"/": "b"}, server_alias="alias.test", **CLOSED),
+    ingress("public", "public.test", {"/public": "a"}),
+    ingress("split", "split.test", {"/": "a", "/admin": "b", "/public": "missing"}),
+    ingress("regex-open", "regex.test", {"/": "a"}),
+    ingress("regex", "regex.test", {"/admin(/.*)?$": "b"}, use_regex="true", **CLOSED),
+    ingress("location", "location.test", {"/": "a"}, server_snippet=DENY),
+    ingress("moved", "moved.test", {"/": "a"}, server_snippet=MOVE),
+    ingress("moved-admin", "moved.test", {"/admin": "b"}, **CLOSED),
+    ingress("moved-deny", "moved-deny.test", {"/": "a"}, server_snippet=MOVE + DENY),
+    ingress("moved-key", "moved-key.test", {"/": "a"}, server_snippet=MOVE, configuration_snippet=NEEDS_KEY),
+    ingress("moved-public", "moved-public.test", {"/public": "a"}, server_snippet=MOVE),
+    ingress("nested", "nested.test", {"/": "a"}, configuration_snippet=NESTED),
+    gateway(listener()),
+    route("route", rule("a", path="/public"), rule("b", path="/public/admin"), hosts=("route.test",)),
+)
+
+
+def prefix(path: str, body: str) -> str:
+    """ingress-nginx writes two locations for a path of the type Prefix."""
+    return f"location = {path} {{ {body} }} location {path}/ {{ {body} }}"
+
+
+#: The same in nginx's terms. POD_A and POD_B stand for proxy_pass.
+SERVERS = {
+    "app.test": f"location / {{ POD_A }} {prefix('/admin', 'deny all;')}",
+    "closed.test alias.test": "location / { deny all; }",
+    "public.test": f"location / {{ return 404; }} {prefix('/public', 'POD_A')}",
+    "split.test": f"location / {{ POD_A }} {prefix('/admin', 'POD_B')} {prefix('/public', 'return 503;')}",
+    "regex.test": "location ~* ^/admin(/.*)?$ { deny all; } location / { POD_A }",
+    "location.test": f"{DENY} location / {{ POD_A }}",
+    "moved.test": f"{MOVE} location / {{ POD_A }} {prefix('/admin', 'deny all;')}",
+    "moved-deny.test": f"{MOVE} {DENY} location / {{ POD_A }}",
+    "moved-key.test": f"{MOVE} location / {{ {NEEDS_KEY} POD_A }}",
+    "moved-public.test": f"{MOVE} location / {{ return 404; }} {prefix('/public', 'POD_A')}",
+    "nested.test": f"location / {{ {NESTED} POD_A }}",
+    "route.test": "location / { return 404; }"
+    + prefix("/public", "POD_A")
+    + prefix("/public/admin", "POD_B"),
+}
+HOSTS = " ".join(SERVERS).split()
+SEGMENTS = ("admin", "admin", "public", "public", "old", "x")
+ODD_SEGMENTS = (
+    "..",
+    ".",
+    "",
+    "%2e%2E",
+    ".%2e",
+    "%00",
+    "%zz",
+    "%",
+    "%0a",
+    "%ff",
+    "a b",
+    "..;",
+    "%252e",
+    "ADMIN",
+    "PUBLIC",
+)
+ODD_ENDS = ("/", "?x", "?/../admin", "#x", "/.", "/..", "%3f", "%23", ";x", "%0a", "%20", "\\")
+ODD_HOSTS = (
+    "{}.",
+    "{}..",
+    "{}:80",
+    "{}.:80",
+    "{}:",
+    "{}:x",
+    "{}:80,{}",
+    "{},{}",
+    "{}, {}",
+    "x@{}",
+    "{}/",
+    ".{}",
+    "",
+)
+
+
+def generate_request(rng: random.Random) -> str:
+    """Returns a request in which each part is usually ordinary."""
+
+    def sometimes(odd: tuple[str, ...], usual: str, chance: float = 0.15) -> str:
+        return rng.choice(odd) if rng.random() < chance else usual
+
+    # They differ, because HAProxy merges identical Host headers before any rule can see them.
+    host, other = rng.sample(HOSTS, 2)
+    target = "/"
+    for number in range(rng.randint(1, 3)):
+        segment = "".join(sometimes((f"%{ord(char):02x}",), char, 0.04) for char in rng.choice(SEGMENTS))
+        target += sometimes(("//", "%2f", "%2F"), "/") * bool(number) + sometimes(ODD_SEGMENTS, segment, 0.2)
+    target = sometimes((f"http://{host}", f"http://{other}", f"http://{host}?", "x", "/"), "") + target
+    target += sometimes(ODD_ENDS, "")
+    lines = [
+        f"GET {target} HTTP/1.1",
+        f"Host: {sometimes((*ODD_HOSTS, host.upper()), host).format(host, other)}",
+    ]
+    lines += filter(None, [sometimes((f"Host: {other}", "X-Key: k", "X_Key: k", "X.Key: k"), "")])
+    return "\r\n".join((*lines, "Connection: close", "", ""))
+
+
+def exchange(connection: socket.socket, request: str) -> dict[str, Any] | None:
+    """Returns what the pod received, or None if the request was refused."""
+    with connection, contextlib.closing(http.client.HTTPResponse(connection)) as response:
+        connection.sendall(request.encode())
+        response.begin()
+        return json.loads(response.read()) if response.status == 200 else None
+
+
+def get(proxy: Proxy, target: str, host: str, *headers: str) -> dict[str, Any] | None:
+    lines = (f"GET {target} HTTP/1.1", f"Host: {host}", *headers, "Connection: close", "", "")
+    return exchange(proxy.dial(80), "\r\n".join(lines))
+
+
+@pytest.fixture
+def nginx(proxy: Proxy, tmp_path: Path) -> Iterator[tuple[str, int]]:
+    address = "127.0.0.1", free_port()
+    servers = "".join(
+        f"server {{ listen 127.0.0.1:{address[1]}; server_name {names}; {body} }}\n"
+        for names, body in {"_": "return 404;", **SERVERS}.items()
+    )
+    for name, pod in proxy.pods.items():
+        servers = servers.replace(f"POD_{name.upper()}", f"proxy_pass http://127.0.0.1:{pod.server_port};")
+    directories = "".join(
+        f"{name}_temp_path {tmp_path}/{name};"
+        for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    )
+    config = tmp_path / "nginx.conf"
+    config.write_text(
+        f"daemon off; master_process off; pid {tmp_path}/nginx.pid; events {{}}\n"
+        f"http {{ access_log off; root {tmp_path}/none; {directories}\n{servers} }}"
+    )
+    with subprocess.Popen(["nginx", "-e", tmp_path / "nginx.log", "-c", config]) as process:
+        try:
+            eventually(
+                lambda: socket.create_connection(address, 5).close() is None, "nginx", passing=(OSError,)
+            )
+            yield address
+        finally:
+            process.kill()
+
+
+def test_gateway_serves_no_generated_request_that_nginx_refuses(proxy: Proxy, nginx: tuple[str, int]) -> None:
+    assert [fault.reason for fault in proxy.serve_ingresses_and_gateways(*OBJECTS).faults] == [
+        "ServiceNotFound"
+    ]
+    rng, served, differences = random.Random(1), 0, []
+    for _ in range(3000):
+        request = generate_request(rng)
+        if (ours := exchange(proxy.dial(80), request)) is not None:
+            served += 1
+            theirs = exchange(socket.create_connection(nginx, 10), request)
+            if theirs is None or theirs["pod"] != ours["pod"]:
+                differences.append(request)
+    assert differences == []
+    assert served > 400
+
+
+def test_host_is_forwarded_as_it_was_routed_and_the_path_as_it_was_sent(proxy: Proxy) -> None:
+    proxy.serve_ingresses_and_gateways(*OBJECTS)
+    for target in ("/a%2Fb//c%20d/~e:f", "/.well-known/..x", "/%C3%BC", f"/{'%20' * 2000}"):
+        seen = get(proxy, target, "App.Test.:80")
+        assert seen is not None and seen["path"] == target
+        assert seen["headers"]["host"] == seen["headers"]["x-forwarded-host"] == "app.test:80"
+
+
+def test_server_snippet_rewrite_is_applied_before_the_checks_of_the_path(proxy: Proxy) -> None:
+    proxy.serve_ingresses_and_gateways(*OBJECTS)
+    assert proxy.send_request("/old/page?x", "moved.test")[1]["path"] == "/page?x"
+    assert proxy.send_request("/old/page", "moved-key.test", X_Key="k")[1]["path"] == "/page"
+    assert {proxy.pod("/old/admin", f"moved{name}.test") for name in ("", "-deny", "-key")} == {"403"}
+
+
+def test_rewrite_cannot_produce_a_parent_segment(proxy: Proxy) -> None:
+    proxy.serve_ingresses_and_gateways(
+        ingress("one", "h.example", {"/files(.*)": "a"}, rewrite_target="/public/$1")
+    )
+    assert [proxy.pod(path) for path in ("/filesx", "/files../admin", "/files%2e%2e/admin")] == [
+        "a",
+        "403",
+        "403",
+    ]
+
+
+@pytest.mark.parametrize("host", ["snippet.test", "route.test"])
+def test_no_spelling_of_a_replaced_header_reaches_the_pod(proxy: Proxy, host: str) -> None:
+    change = {"set": [{"name": "X-Auth-User", "value": "guest"}]}
+    proxy.serve_ingresses_and_gateways(
+        ingress(
+            "one", "snippet.test", {"/": "a"}, configuration_snippet="proxy_set_header X-Auth-User guest;"
+        ),
+        gateway(listener()),
+        route("one", rule("a", filters=[{"type": "RequestHeaderModifier", "requestHeaderModifier": change}])),
+    )
+    assert get(proxy, "/", host, "X-Auth-User: forged") is not None
+    for sign in "_!#$%&'*+.^`|~":
+        seen = get(proxy, "/", host, f"X{sign}Auth-User: forged")
+        assert seen is None or "forged" not in seen["headers"].values(), sign

@@ -1,0 +1,118 @@
+"""With a real API server, gateway and HAProxy, no tenant uses up connections, processes or listeners."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from pathlib import Path
+
+from control_plane.lib.gateway import limits
+from tests import gateways
+from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
+from tests.waiting import eventually
+
+NGINX = "nginx.ingress.kubernetes.io/"
+NETWORKING = "/apis/networking.k8s.io/v1"
+
+
+def publish(env: IngressEnvironment, name: str, path: dict[str, object], **annotations: str) -> None:
+    spec = {"rules": [{"host": f"{name}.example", "http": {"paths": [path]}}]}
+    env.create_ingress(
+        name, spec, **{NGINX + key.replace("_", "-"): text for key, text in annotations.items()}
+    )
+
+
+def test_external_name_of_the_node_neither_loops_nor_borrows_its_address(
+    ingress_env: IngressEnvironment,
+) -> None:
+    setting = {"metadata": {"annotations": {"kubeforge.io/external-names": "true"}}}
+    assert ingress_env.admin.merge_patch(f"{NETWORKING}/ingressclasses/kubeforge", setting).status == 200
+    spec = {"type": "ExternalName", "externalName": NODE_ADDRESS, "ports": [{"name": "web", "port": 80}]}
+    service = {"metadata": {"name": "node"}, "spec": spec}
+    assert ingress_env.admin.post("/api/v1/namespaces/default/services", service).status == 201
+    ingress_env.create_service("inside", ingress_env.pod("inside"))
+    publish(ingress_env, "loop", ingress_path("node"))
+    publish(ingress_env, "borrow", ingress_path("node"), upstream_vhost="inside.example")
+    publish(
+        ingress_env,
+        "auth",
+        ingress_path("inside"),
+        auth_url=f"http://{NODE_ADDRESS}/",
+        auth_snippet="proxy_set_header Host auth.example;",
+    )
+    publish(ingress_env, "inside", ingress_path("inside"), allowlist_source_range=NODE_ADDRESS)
+    ingress_env.wait_for_response_from("inside.example", "/", "inside")
+    assert [ingress_env.send_request(f"{name}.example")[0] for name in ("borrow", "loop", "auth")] == [
+        508,
+        508,
+        500,
+    ]
+    assert ingress_env.send_request("inside.example", **{"X-Kubeforge-Via": "another-cluster"})[0] == 200
+
+
+def test_no_spelling_of_an_auth_response_header_reaches_the_pod(ingress_env: IngressEnvironment) -> None:
+    pod = ingress_env.pod("app")
+    ingress_env.create_service("app", pod)
+    url = f"http://{pod.address}:8080/"
+    publish(ingress_env, "app", ingress_path("app"), auth_url=url, auth_response_headers="X-Groups,X_Role")
+    ingress_env.wait_for_response_from("app.example", "/", "app")
+    forged = dict.fromkeys(("X-Role", *(f"X{sign}Groups" for sign in "-_.~*'#")), "forged")
+    status, seen = ingress_env.send_request("app.example", **forged)
+    assert (status, "forged" in json.dumps(seen)) == (200, False)
+
+
+def test_old_haproxy_processes_are_limited_and_the_busiest_survives(ingress_env: IngressEnvironment) -> None:
+    ingress_env.create_service("edited", ingress_env.pod("edited"))
+    publish(ingress_env, "edited", ingress_path("edited"))
+    children = Path(f"/proc/{ingress_env.haproxy.pid}/task/{ingress_env.haproxy.pid}/children")
+    with contextlib.ExitStack() as stack:
+        connections = []
+        for edit in range(limits.OLD_PROCESSES + 4):
+            patch = {"metadata": {"annotations": {f"{NGINX}upstream-vhost": f"v{edit}"}}}
+            assert (
+                ingress_env.admin.merge_patch(
+                    f"{NETWORKING}/namespaces/default/ingresses/edited", patch
+                ).status
+                == 200
+            )
+            eventually(
+                lambda edit=edit: f"'v{edit}'" in str(ingress_env.send_request("edited.example")),
+                f"edit {edit}",
+            )
+            for _ in range(1 if edit else 5):
+                connection = stack.enter_context(contextlib.closing(ingress_env.connect("edited.example")))
+                connection.putrequest("POST", "/")
+                connection.putheader("Content-Length", "1")
+                connection.endheaders()
+                connections.append(connection)
+        eventually(lambda: len(children.read_text().split()) <= limits.OLD_PROCESSES + 1, "few processes")
+        connections[0].send(b"x")
+        assert connections[0].getresponse().status == 200
+
+
+def test_gateway_beyond_the_port_budget_is_neither_accepted_nor_bound(
+    ingress_env: IngressEnvironment,
+) -> None:
+    count = limits.NAMESPACE_PORTS // 64 + 1
+    for number in range(count):
+        listeners = (gateways.listener(f"l{index}", 20000 + 64 * number + index) for index in range(64))
+        ingress_env.make({**gateways.gateway(*listeners), "metadata": {"name": f"g{number}"}})
+    eventually(lambda: "listener ports" in str(ingress_env.status("gateway", f"g{count - 1}")), "a condition")
+    ingress_env.create_service("next", ingress_env.pod("next"))
+    publish(ingress_env, "next", ingress_path("next"))
+    ingress_env.wait_for_response_from("next.example", "/", "next")
+    config = (ingress_env.directory / "state/current/haproxy.cfg").read_text()
+    assert config.count("\nfrontend gateway-") == limits.NAMESPACE_PORTS
+
+
+def test_error_page_cannot_turn_a_denial_of_auth_url_into_access(ingress_env: IngressEnvironment) -> None:
+    auth, private = ingress_env.pod("auth"), ingress_env.pod("private")
+    auth.respond = lambda _: (401, [])
+    ingress_env.create_service("private", private)
+    ingress_env.create_service("pages", ingress_env.pod("pages"))
+    errors = {"custom_http_errors": "401,403", "default_backend": "pages"}
+    publish(
+        ingress_env, "private", ingress_path("private"), auth_url=f"http://{auth.address}:8080/", **errors
+    )
+    eventually(lambda: ingress_env.send_request("private.example")[0] == 401, "the denial")
+    assert private.received_requests == []
