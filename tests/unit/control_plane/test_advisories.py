@@ -37,7 +37,7 @@ NODE_OWNER = {"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "node", "
 
 def test_every_advisory_in_the_manual_names_a_test_that_exists() -> None:
     section = (ROOT / "docs/advisories.md").read_text().partition("\n## Advisories that apply\n")[2]
-    rows = [line for line in section.partition("\n#")[0].splitlines() if line.startswith("| CVE-")]
+    rows = [line for line in section.partition("\n## Advisories that do not")[0].splitlines() if line.startswith("| CVE-")]
     assert len(rows) > 20
     for row in rows:
         references = re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", row)
