@@ -399,13 +399,14 @@ class AttachDetachController:
 
     async def _find_attachment(self, name: str) -> v1.VolumeAttachment | None:
         """Only the API server can prove that an attachment is gone: the cache may lack a new one."""
-        attachment = self._attachment_informer.lister.get(name)
-        if attachment is None:
-            try:
-                attachment = await self._client.get(VOLUME_ATTACHMENTS, name)
-            except StatusError as error:
-                if not is_not_found(error):
-                    raise
+        if cached_attachment := self._attachment_informer.lister.get(name):
+            return cached_attachment
+        try:
+            attachment: v1.VolumeAttachment = await self._client.get(VOLUME_ATTACHMENTS, name)
+        except StatusError as error:
+            if is_not_found(error):
+                return None
+            raise
         return attachment
 
     # ---- the nodes' status
