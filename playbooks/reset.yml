@@ -1,5 +1,5 @@
 ---
-# Removes what site.yml installed, and nothing else. Each etcd member first saves a snapshot on its own machine.
+# Removes what site.yml installed, and nothing else. Each machine with the datastore first saves a snapshot on its own disk.
 
 - name: Save
   hosts: etcd
@@ -26,6 +26,30 @@
           exit 1
         }
         chmod 0600 {{ backup }}.new && mv {{ backup }}.new {{ backup }}
+      register: __snapshot
+      changed_when: __snapshot.stdout != ''
+
+- name: Save SQLite
+  hosts: control_plane
+  gather_facts: false
+  tags: [save]
+  tasks:
+    - name: Save a snapshot of the SQLite datastore
+      when: kubeforge_datastore | default('etcd') == 'sqlite'
+      vars:
+        data: /var/lib/kube-apiserver/state.db
+        backup: /var/backups/kubeforge/{{ kubeforge_cluster_name }}-sqlite.db
+      ansible.builtin.shell: |
+        test -s {{ data }} || exit 0
+        umask 077
+        mkdir -p "$(dirname {{ backup }})" && rm -f {{ backup }}.new* &&
+          python3 -I -c 'import sqlite3, sys; data, copy = map(sqlite3.connect, sys.argv[1:]); data.backup(copy); copy.close()' \
+            {{ data }} {{ backup }}.new && sync {{ backup }}.new && mv {{ backup }}.new {{ backup }} || {
+          rm -f {{ backup }}.new*
+          echo "cannot save a snapshot in {{ backup }}; free some disk space, or move {{ data }} away to continue without one" >&2
+          exit 1
+        }
+        echo saved
       register: __snapshot
       changed_when: __snapshot.stdout != ''
 
@@ -84,6 +108,7 @@
           - "{{ kubeforge_node_storage_path | default(volumes) }}/snapshot-{{ any_uid }}"
           - "{{ kubeforge_node_storage_path | default(volumes) }}/new-pvc-{{ any_uid }}"
           - "{{ kubeforge_node_storage_path | default(volumes) }}/new-snapshot-{{ any_uid }}"
+          - "{{ kubeforge_node_storage_path | default(volumes) }}/.project-ids.json"
           - /var/lib/kube-apiserver
           # Podman and nerdctl keep their own networks next to these.
           - /var/lib/cni/networks/kubeforge

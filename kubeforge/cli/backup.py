@@ -15,9 +15,16 @@ from control_plane.lib.s3 import bucket
 from kubeforge import errors
 from kubeforge.cli import common, signals
 from kubeforge.inventory import model
-from kubeforge.operations.backup import check, keyless_backups, locations, record, restore_preparation
+from kubeforge.operations.backup import (
+    check,
+    key_checks,
+    keyless_backups,
+    locations,
+    record,
+    restore_preparation,
+)
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.state import encryption
+from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
 
 
@@ -128,10 +135,14 @@ def backup(
     common.console.print(f"Saved {size:.1f} MiB of {source} to {target}.", soft_wrap=True)
     if datastore.omits_encryption_keys(state):
         keyless_backups.record_backup(state, target)
+        key_files = " and ".join(map(str, encryption_keys.files(state)))
         common.console.print(
             (
                 "It does not contain the encryption key of its Secrets. To restore it into a new "
-                f"cluster, keep {state.encryption_config_file} too, or {encryption.HINT} and back up again."
+                f"cluster, keep {key_files} too, or {encryption.HINT} and back up again."
             ),
             soft_wrap=True,
         )
+    custom_path = key_checks.custom_configuration_path(cluster_inventory)
+    if custom_path and not encryption_keys.adopted_file(state, custom_path):
+        common.print_lines([f"It does not contain the keys in {custom_path} on the machines; keep a copy."])

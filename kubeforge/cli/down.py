@@ -12,7 +12,8 @@ from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import node_storage
 from kubeforge.inventory import clouds, hybrid, model
-from kubeforge.operations.backup import keyless_backups
+from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
+from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.membership import stage as membership
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
@@ -23,7 +24,7 @@ from kubeforge.stages.preflight import ownership
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.state import identity
+from kubeforge.state import encryption_keys, identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import exchange
 
@@ -33,7 +34,10 @@ def down(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="In a cloud, continue even if the cluster's disks cannot be deleted."),
+        typer.Option(
+            "--force",
+            help="Continue even if the snapshot cannot be decrypted, or cloud disks cannot be deleted.",
+        ),
     ] = False,
 ) -> None:
     """Delete the cluster. Machines that KubeForge created are deleted, and your own machines are cleaned."""
@@ -81,21 +85,24 @@ def down(
     with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
         view = common.create_reporter()
         kept_disks: dict[str, int] | None = {}
-        # etcd members on machines that are not deleted keep a snapshot.
+        # Machines that are not deleted keep a snapshot of their datastore.
+        holders = datastore.datastore_machines(cluster_inventory)
         snapshot_machines = (
-            [machine.name for machine in machines if machine in cluster_inventory.etcd]
+            [machine.name for machine in machines if machine in holders]
             if state.super_admin_kubeconfig.exists()
             else []
         )
-        key = (
-            keyless_backups.save_encryption_key_copy(state, common.now())
+        own_machines = msgspec.structs.replace(cluster_inventory, machines=tuple(machines))
+        keys = (
+            key_checks.collect_keys(own_machines, state)
             if _needs_encryption_key(cluster_inventory, state, snapshot_machines)
-            else None
+            else b""
         )
+        key = keyless_backups.save_encryption_key_copy(state, common.now(), keys) if keys else None
         view.stage_started("down")
         try:
             if machines and state.super_admin_kubeconfig.exists():
-                _clean(cluster_inventory, state, machines, view)
+                _clean(cluster_inventory, state, machines, view, keys, force)
             if provider is not None:
                 if clouds.is_cloud_provider(cluster_inventory.settings):
                     cluster = cluster_inventory.settings
@@ -110,10 +117,11 @@ def down(
         _remove_state(state)
     common.console.print(f"Cluster {cluster_inventory.settings.name} is gone.")
     if snapshot_machines:
-        snapshot = f"/var/backups/kubeforge/{cluster_inventory.settings.name}-etcd.db"
-        common.print_lines(
-            [f"A snapshot of etcd, if it was running, is in {snapshot} on {', '.join(snapshot_machines)}."]
+        snapshot = key_checks.final_snapshot_path(cluster_inventory)
+        what = (
+            "etcd, if it was running," if cluster_inventory.settings.datastore == "etcd" else "the datastore"
         )
+        common.print_lines([f"A snapshot of {what} is in {snapshot} on {', '.join(snapshot_machines)}."])
     if key:
         common.print_lines(
             [
@@ -121,6 +129,8 @@ def down(
                 f"Restore one with `kubeforge restore FILE --keys {key}`, or delete the key with them.",
             ]
         )
+    if b"kms" in keys and b"endpoint" in keys:
+        common.print_lines(["Objects that a KMS plugin encrypted also need that plugin and its key."])
     if kept_disks != {}:
         common.console.print(_describe_remaining_resources(cluster_inventory, kept_disks), soft_wrap=True)
 
@@ -129,7 +139,9 @@ def _needs_encryption_key(
     inventory: model.Inventory, state: states.ClusterState, snapshot_machines: Sequence[str]
 ) -> bool:
     """Return whether snapshots or backups that outlive the cluster need its encryption key."""
-    if not state.encryption_config_file.exists():
+    if key_checks.custom_configuration_path(inventory):
+        return True  # Earlier releases did not record which backups lack these keys.
+    if not encryption_keys.files(state):
         return False
     return bool(
         snapshot_machines
@@ -167,11 +179,16 @@ def _describe_remaining_resources(inventory: model.Inventory, kept_disks: dict[s
 
 
 def _clean(
-    inventory: model.Inventory, state: states.ClusterState, machines: Sequence[model.Machine], view: Reporter
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    machines: Sequence[model.Machine],
+    view: Reporter,
+    keys: bytes = b"",
+    force: bool = False,
 ) -> None:
-    """Uninstall KubeForge from `machines`.
+    """Uninstall KubeForge from `machines`, after checking that `keys` decrypt the snapshot that it saves.
 
-    Raises: errors.MachineError, before any change, if a machine belongs to another cluster;
+    Raises: errors.MachineError, before any change, if a machine belongs to another cluster or that fails;
     errors.ConvergeError if the reset fails or a machine is unreachable.
     """
     cluster_id, subset = (
@@ -188,8 +205,40 @@ def _clean(
     if problems:
         raise errors.MachineError(problems, hint="nothing was removed")
     converge.write_ansible_inventory(inventory, state, {})
-    limit = ("--limit", ",".join(machine.name for machine in machines))
-    converge.play(inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=limit)
+    arguments: tuple[str, ...] = ("--limit", ",".join(machine.name for machine in machines))
+    holders = [
+        machine
+        for machine in datastore.datastore_machines(subset)
+        if machine.name in facts_by_name and lost_datastore.has_datastore_files(facts_by_name[machine.name])
+    ]
+    if holders and (keys or key_checks.custom_configuration_path(inventory)):
+        versions = [key_checks.snapshot_version(inventory, state, machine) for machine in holders]
+        only_save = (*arguments, "--tags", "save")
+        converge.play(
+            inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=only_save
+        )
+        # A stopped etcd saves nothing, and an older snapshot there may be another cluster's.
+        saved = (
+            machine
+            for machine, version in zip(holders, versions, strict=True)
+            if key_checks.snapshot_version(inventory, state, machine) != version
+        )
+        if holder := next(saved, None):
+            view.step(holder.name, "decrypting the snapshot")
+            try:
+                key_checks.check_final_snapshot(inventory, state, holder, keys)
+            except errors.KubeforgeError as error:
+                if not force:
+                    raise errors.MachineError(
+                        [error.message],
+                        hint="nothing was removed; add the missing key to the API servers' encryption "
+                        "configuration, or give up those objects with --force",
+                    ) from error
+                view.note(f"warning: {error.message}")
+        arguments += ("--skip-tags", "save")
+    converge.play(
+        inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=arguments
+    )
 
 
 def _destroy_cloud_resources(provider: interface.Provider, view: Reporter, *, disks_stay: bool) -> None:

@@ -18,12 +18,13 @@ from kubeforge import errors, progress
 from kubeforge.cli import common
 from kubeforge.inventory import members, model
 from kubeforge.operations import credential_renewal, users
-from kubeforge.operations.backup import keyless_backups
+from kubeforge.operations.backup import key_checks, keyless_backups
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
-from kubeforge.stages.pki import custom_ca, desired_certificates, encryption
+from kubeforge.stages.pki import adopted_encryption, custom_ca, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
 
 CA_PATHS: dict[str, desired_certificates.Ca] = {
@@ -33,6 +34,7 @@ CA_PATHS: dict[str, desired_certificates.Ca] = {
 }
 ROTATION_TARGETS = (*CA_PATHS, "service-accounts", "encryption", "all")
 ResultT = TypeVar("ResultT")
+_KeyRotation = rings.EncryptionKeyRotation | adopted_encryption.AdoptedKeyRotation
 
 
 def rotate(
@@ -72,12 +74,12 @@ def rotate(
                 for member in to_remove
             ]
             raise errors.ConfigError(problems, hint="remove those machines first, with: kubeforge up")
-        replaces_encryption_key = what in ("encryption", "all")
-        if replaces_encryption_key:
+        rotations = _build_rotations(what, cluster_inventory, state, supplied_ca)
+        key_rotation = next((rotation for rotation in rotations if isinstance(rotation, _KeyRotation)), None)
+        if key_rotation:
             _confirm_unreadable_backups(cluster_inventory, state, yes=yes)
         view = common.create_reporter(plain=plain)
         context = pipeline.Context(state=state, reporter=view, now=common.now(), held=active_session)
-        rotations = _build_rotations(what, cluster_inventory, state, supplied_ca)
         cleanup_marker = rings.CleanupMarker(state, what)
         try:
             if cleanup_marker.is_in_progress():
@@ -88,11 +90,15 @@ def rotate(
                 # still has to replace.
                 cleanup_marker.mark_finished()
                 messages = _roll_out_new_keys(what, context, cluster_inventory, rotations, supplied_ca)
+                if key_rotation:
+                    view.note("checking that no stored object needs the old encryption key")
+                    kept_keys = key_rotation.kept_configuration()
+                    key_checks.check_old_keys_are_unused(cluster_inventory, state, kept_keys, view.step)
                 cleanup_marker.mark_started()
             view.note("3 of 3: removing the old keys")
             for rotation in rotations:
                 rotation.remove_old_key()
-            if replaces_encryption_key:
+            if key_rotation:
                 keyless_backups.clear_ledger(state)
             pipeline.run(context, cluster_inventory)
             _distrust_removed_cas(cluster_inventory, state, rotations)
@@ -100,6 +106,8 @@ def rotate(
             active_session.publish(cluster_inventory.settings.name, new=False)
         finally:
             view.close()
+    if what == "all" and not key_rotation and key_checks.custom_configuration_path(cluster_inventory):
+        messages.append("The keys of the custom encryption configuration were not rotated.")
     for line in messages:
         common.console.print(line, markup=False, soft_wrap=True)
 
@@ -108,11 +116,12 @@ def _confirm_unreadable_backups(inventory: model.Inventory, state: states.Cluste
     """Name the backups that need the old encryption key, and ask if there is a terminal."""
     if not (dependent_backups := keyless_backups.all_dependent_backups(inventory, state)):
         return
+    key_files = " and ".join(map(str, encryption_keys.files(state)))
     common.print_lines(
         [
             "These backups do not contain the old encryption key, so their Secrets will become unreadable:",
             *(f"  {name}" for name in dependent_backups),
-            f"To keep them usable, copy {state.encryption_config_file} first, and restore with --keys.",
+            f"To keep them usable, copy {key_files} first, and restore with --keys.",
         ]
     )
     if not yes and sys.stdin.isatty() and not typer.confirm("Rotate the key?"):
@@ -185,7 +194,17 @@ def _build_rotations(
         for name, path in CA_PATHS.items()
     }
     by_name["service-accounts"] = rings.ServiceAccountKeyRotation(state, settings.algorithm)
-    if target == "encryption" or (state.pki_dir / encryption.KEY_PATH).exists():
+    if custom_path := key_checks.custom_configuration_path(inventory):
+        path = encryption_keys.adopted_file(state, custom_path)
+        if path and (adopted_keys := adopted_encryption.AdoptedKeyRotation(state, path)).resources():
+            by_name["encryption"] = adopted_keys
+        elif target == "encryption":
+            reason = "encrypts nothing with a local key" if path else "is not in the state directory"
+            raise errors.ConfigError(
+                [f"the API servers' encryption-provider-config, {custom_path}, {reason}"],
+                hint="rotate the key in that file or in your KMS, and rewrite the encrypted objects",
+            )
+    elif target == "encryption" or (state.pki_dir / encryption.KEY_PATH).exists():
         by_name["encryption"] = rings.EncryptionKeyRotation(state)
     return list(by_name.values()) if target == "all" else [by_name[target]]
 
@@ -228,9 +247,14 @@ def _renew_dependents_of_rotation(
                 f" These users' kubeconfigs were revoked and must be reissued: {', '.join(user_names)}."
             )
         return message
-    count = asyncio.run(_run_with_api_client(inventory, state, credential_renewal.rewrite_secrets))
+    if isinstance(rotation, adopted_encryption.AdoptedKeyRotation):
+        rewrite = functools.partial(credential_renewal.rewrite_objects, names=rotation.resources())
+        objects = f"{asyncio.run(_run_with_api_client(inventory, state, rewrite))} objects"
+    else:
+        count = asyncio.run(_run_with_api_client(inventory, state, credential_renewal.rewrite_secrets))
+        objects = f"{count} Secrets"
     return (
-        f"{count} Secrets were re-encrypted with a new key. Make a new backup, because older ones "
+        f"{objects} were re-encrypted with a new key. Make a new backup, because older ones "
         "that were made without a passphrase lack their key."
     )
 

@@ -6,8 +6,9 @@ import base64
 import datetime
 import functools
 import hashlib
+import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent import futures
 from typing import TypeVar
 
@@ -55,17 +56,53 @@ async def rewrite_secrets(api: rest.Client) -> int:
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
+    return await _rewrite_resource(api, resources.SECRETS)
+
+
+async def rewrite_objects(api: rest.Client, names: Collection[str]) -> int:
+    """Rewrite the objects of resources that are named as in an EncryptionConfiguration, such as `*.apps`.
+
+    Raises: api_errors.StatusError, rest.Unavailable.
+    """
+    count = 0
+    for resource in await _stored_resources(api):
+        name = f"{resource.resource}.{resource.group}"
+        if {name, name.removesuffix("."), f"*.{resource.group}", "*.*"} & set(names):
+            count += await _rewrite_resource(api, resource)
+    return count
+
+
+async def _stored_resources(api: rest.Client) -> list[resources.GroupVersionResource]:
+    """Return each resource that the API server stores, in one version. Aggregated APIs are omitted."""
+    found: dict[tuple[str, str], resources.GroupVersionResource] = {}
+    services = json.loads(await api.raw("GET", "/apis/apiregistration.k8s.io/v1/apiservices"))["items"]
+    local_specs = [service["spec"] for service in services if not service["spec"].get("service")]
+    # The group of APIServices has no APIService itself.
+    for spec in (*local_specs, {"group": "apiregistration.k8s.io", "version": "v1"}):
+        group, version = spec.get("group", ""), spec["version"]
+        discovery = json.loads(
+            await api.raw("GET", f"/apis/{group}/{version}" if group else f"/api/{version}")
+        )
+        for entry in discovery["resources"]:
+            if "/" not in entry["name"] and {"list", "update"} <= set(entry["verbs"]):
+                found[group, entry["name"]] = resources.GroupVersionResource(
+                    group, version, entry["name"], entry["kind"], entry["namespaced"]
+                )
+    return list(found.values())
+
+
+async def _rewrite_resource(api: rest.Client, resource: resources.GroupVersionResource) -> int:
     # Names only: Helm's release Secrets can add up to hundreds of megabytes.
-    secrets: list[Object] = []
+    objects: list[Object] = []
     token = ""
     while True:
-        page = await api.list(resources.SECRETS, limit=100, continue_token=token, metadata_only=True)
-        secrets += page.items
+        page = await api.list(resource, limit=100, continue_token=token, metadata_only=True)
+        objects += page.items
         if not (token := page.continue_token):
             break
-    for secret in secrets:
-        await _update_with_retry(api, resources.SECRETS, secret, lambda current_obj: current_obj)
-    return len(secrets)
+    for obj in objects:
+        await _update_with_retry(api, resource, obj, lambda current_obj: current_obj)
+    return len(objects)
 
 
 async def renew_token_secrets(api: rest.Client) -> int:
@@ -115,7 +152,7 @@ async def _update_with_retry(
     current_obj: Object,
     change: Callable[[Object], Object],
 ) -> None:
-    name, namespace = current_obj["metadata"]["name"], current_obj["metadata"]["namespace"]
+    name, namespace = current_obj["metadata"]["name"], current_obj["metadata"].get("namespace", "")
     for attempts_left in reversed(range(_TRIES)):
         try:
             await api.update(resource, change(await api.get(resource, name, namespace)))

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import yaml
 
-from control_plane.api import protobuf
+from control_plane.api import protobuf, scheme
 from control_plane.lib.datastore_files import encryption_at_rest
 
 _CIPHERS: Final[dict[str, Callable[[bytes], encryption_at_rest.Cipher]]] = {
@@ -22,6 +22,20 @@ _CIPHERS: Final[dict[str, Callable[[bytes], encryption_at_rest.Cipher]]] = {
     "aesgcm": encryption_at_rest.AesGcm,
     "secretbox": encryption_at_rest.SecretBox,
 }
+KMS_PREFIX: Final = b"k8s:enc:kms:"
+#: How stored JSON, protobuf and CBOR begin.
+_OBJECT_PREFIXES: Final = (b"{", protobuf.MAGIC, b"\xd9\xd9\xf7")
+
+
+def _resource_names(key: str) -> tuple[str, ...]:
+    """Returns the names by which a rule can list a storage key's resource, the most specific first."""
+    path = key.split("/", 2)[2]
+    builtin = (entry for entry in scheme.RESOURCES if path.startswith(f"{entry.storage_prefix}/"))
+    if resource := next(builtin, None):
+        group, name = resource.group, resource.resource
+    else:
+        group, name, *_ = (*path.split("/"), "")
+    return f"{name}.{group}" if group else name, f"*.{group}", "*.*"
 
 
 class Keys:
@@ -43,11 +57,10 @@ class Keys:
     def _add_resource_rule(self, rule: dict[str, Any]) -> None:
         first_index: int | None = None
         for position, provider in enumerate(rule["providers"]):
-            ((name, settings),) = provider.items()
-            if name in _CIPHERS:
+            for name in filter(provider.get, _CIPHERS):
                 if position == 0:
                     first_index = len(self._prefixed_ciphers)
-                for key in settings["keys"]:
+                for key in provider[name]["keys"]:
                     cipher = _CIPHERS[name](base64.b64decode(key["secret"]))
                     self._prefixed_ciphers.append((f"k8s:enc:{name}:v1:{key['name']}:".encode(), cipher))
         for resource in rule["resources"]:
@@ -60,6 +73,14 @@ class Keys:
         cipher_and_text = self._try_ciphers(key, value)
         return cipher_and_text[1] if cipher_and_text else None
 
+    def undecryptable(self, entries: Iterable[tuple[str, bytes]]) -> list[str]:
+        """Returns the storage keys of the values that need a missing key. A KMS plugin has its own keys."""
+        return [
+            key
+            for key, value in entries
+            if not value.startswith(KMS_PREFIX) and self.decrypt(key, value) is None
+        ]
+
     def _try_ciphers(self, key: str, value: bytes) -> tuple[int, bytes] | None:
         """Returns the index of the key that decrypts a value, and the plaintext."""
         for link, (prefix, cipher) in enumerate(self._prefixed_ciphers):
@@ -68,13 +89,14 @@ class Keys:
                     plaintext = cipher.decrypt(key.encode(), value[len(prefix) :])
                 except ValueError:
                     continue
-                if plaintext.startswith((b"{", protobuf.MAGIC)):
+                if plaintext.startswith(_OBJECT_PREFIXES):
                     return link, plaintext
         return None
 
     def encrypt(self, key: str, plaintext: bytes) -> bytes:
-        """Encrypts a core resource's value as an API server with this configuration would."""
-        link = self._write_cipher_index.get(key.split("/")[2])
+        """Encrypts a value as an API server with this configuration would."""
+        indexes = self._write_cipher_index
+        link = next((indexes[name] for name in _resource_names(key) if name in indexes), None)
         return plaintext if link is None else self._encrypt_with_cipher(link, key, plaintext)
 
     def encrypt_like(self, example: tuple[str, bytes], key: str, plaintext: bytes) -> bytes | None:

@@ -201,9 +201,8 @@ def _api_server_settings(
             del flags["encryption-provider-config"]
         else:
             findings.notes.add(
-                "the encryption configuration stays as it is: `kubeforge rotate` and backups do "
-                "not cover its "
-                "keys, and the user kube-apiserver needs access to any KMS socket"
+                "the encryption configuration stays as it is, and the user kube-apiserver needs access "
+                "to any KMS socket"
             )
     if flags.get("audit-log-path", "-") not in ("", "-", _AUDIT_LOG):
         findings.notes.add(f"the audit log moves from {flags['audit-log-path']} to {_AUDIT_LOG}")

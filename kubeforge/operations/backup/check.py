@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from control_plane.lib.datastore_files import archive, encryption_at_rest, entries
+from control_plane.lib.datastore_files import archive, encryption_at_rest, entries, keys
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.state import encryption
 
@@ -63,11 +63,15 @@ def _describe_encryption(backup: restore_preparation.Contents, encrypted_count: 
             f"{encrypted_count} objects are encrypted, and the backup contains their keys, protected by a "
             f"passphrase. To test the keys, {encryption.HINT}"
         )
-    keys = backup.keys()
-    undecryptable_count = sum(keys.decrypt(key, value) is None for key, value in backup.found)
+    undecryptable_count = len(backup.keys().undecryptable(backup.found))
     if undecryptable_count:
         raise restore_preparation.InvalidBackup(
             f"{undecryptable_count} of {encrypted_count} encrypted "
             "objects cannot be decrypted with the backup's keys"
+        )
+    if kms_count := sum(value.startswith(keys.KMS_PREFIX) for _, value in backup.found):
+        return (
+            f"{encrypted_count} objects are encrypted. {kms_count} of them need the cluster's KMS plugin, "
+            "and the others can be decrypted with the keys in the backup"
         )
     return f"{encrypted_count} objects are encrypted, and can be decrypted with the keys in the backup"

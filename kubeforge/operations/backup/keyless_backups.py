@@ -15,6 +15,7 @@ from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.backup import locations
 from kubeforge.stages.converge import backups as scheduled
+from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
 
 
@@ -49,12 +50,12 @@ def _read_ledger(state: states.ClusterState) -> list[str]:
 
 def manual_backups(state: states.ClusterState) -> list[str]:
     """Return the original paths of this host's manual backups that lack the key. They may have moved."""
-    return _read_ledger(state) if state.encryption_config_file.exists() else []
+    return _read_ledger(state) if encryption_keys.files(state) else []
 
 
 def all_dependent_backups(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
     """Return all known backups that need the current key: manual, scheduled, and those made by upgrades."""
-    if not state.encryption_config_file.exists():
+    if not encryption_keys.files(state):
         return []
     names = manual_backups(state)
     names += [str(path) for path in sorted(state.backups_dir.glob("*")) if not archive.has_keys(path)]
@@ -70,9 +71,11 @@ def all_dependent_backups(inventory: model.Inventory, state: states.ClusterState
     return list(dict.fromkeys(names))
 
 
-def save_encryption_key_copy(state: states.ClusterState, now: datetime.datetime) -> Path:
-    """Copy the key next to the state directory, where it outlives the cluster. Return the copy."""
-    content = state.encryption_config_file.read_bytes()
+def save_encryption_key_copy(
+    state: states.ClusterState, now: datetime.datetime, content: bytes = b""
+) -> Path:
+    """Copy `content`, or else the state's keys, next to the state directory, to outlive the cluster."""
+    content = content or encryption_keys.read(state)
     for existing_file in state.root.parent.glob(f"{state.root.name}.encryption-*.yaml"):
         if existing_file.read_bytes() == content:
             return existing_file

@@ -13,7 +13,7 @@ from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.backup import restored_objects
-from kubeforge.state import encryption
+from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
 
 NO_KEYS = keys.Keys("")
@@ -100,10 +100,9 @@ def plan_adaptation(
             hint=f"restore it into a cluster with `datastore: {store}`",
         )
     has_custom_encryption = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
-    managed_keys = (
-        keys.Keys(state.encryption_config_file.read_text())
-        if state.encryption_config_file.exists()
-        else NO_KEYS
+    key_files = encryption_keys.files(state) if has_custom_encryption else [state.encryption_config_file]
+    managed_keys = keys.Keys(
+        encryption_keys.merge(path.read_bytes() for path in key_files if path.exists()).decode()
     )
     target = restored_objects.Cluster(
         authority=(state.pki_dir / "ca.crt").read_text(),
@@ -126,7 +125,8 @@ def plan_adaptation(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(adaptation.problems)}",
             hint="create the new cluster with the old one's `service_cidr`",
         )
-    if has_custom_encryption:
+    custom_path = settings.component_flags.get("kube-apiserver", {}).get("encryption-provider-config", "")
+    if has_custom_encryption and (given or not encryption_keys.adopted_file(state, custom_path)):
         warnings = list(adaptation.notes)
         if given or adaptation.foreign:
             warnings.append(

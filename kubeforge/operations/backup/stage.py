@@ -19,7 +19,7 @@ from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.stages.converge import stage as converge
-from kubeforge.state import encryption
+from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -103,14 +103,14 @@ def build_manifest(inventory: model.Inventory, now: datetime.datetime) -> archiv
 
 def omits_encryption_keys(state: states.ClusterState) -> bool:
     """Return whether backups omit the encryption keys because there is no passphrase to protect them."""
-    return state.encryption_config_file.exists() and not encryption.read_passphrase()
+    return bool(encryption_keys.files(state)) and not encryption.read_passphrase()
 
 
 def _protected_encryption_keys(state: states.ClusterState) -> bytes:
     passphrase = encryption.read_passphrase()
-    if not passphrase or not state.encryption_config_file.exists():
+    if not passphrase or not (content := encryption_keys.read(state)):
         return b""
-    return encryption.encrypt(state.encryption_config_file.read_bytes(), passphrase)
+    return encryption.encrypt(content, passphrase)
 
 
 def revision_after_restore() -> int:

@@ -15,15 +15,15 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.config import backups, schema
-from kubeforge.state import encryption
+from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
 
 
 def _encrypted_keys_path(state: states.ClusterState) -> Path | None:
     """Return the path for the current keys' encrypted copy, or None without encryption at rest."""
-    if not state.encryption_config_file.exists():
+    if not (content := encryption_keys.read(state)):
         return None
-    digest = hashlib.sha256(state.encryption_config_file.read_bytes()).hexdigest()[:16]
+    digest = hashlib.sha256(content).hexdigest()[:16]
     return state.pki_dir / "backup-keys" / f"{digest}.vault"
 
 
@@ -41,7 +41,7 @@ def encrypt_keys(settings: schema.ClusterSettings, state: states.ClusterState) -
             return
     for old in path.parent.glob("*.vault"):
         old.unlink()
-    states.write_atomic(path, encryption.encrypt(state.encryption_config_file.read_bytes(), passphrase))
+    states.write_atomic(path, encryption.encrypt(encryption_keys.read(state), passphrase))
 
 
 def backups_lack_encryption_keys(settings: schema.ClusterSettings, state: states.ClusterState) -> bool:

@@ -91,6 +91,10 @@ class EncryptionKeyRotation:
     def activate_new_key(self) -> None:
         self._write_keys(tuple(sorted(self.load_keys(), key=lambda key: -key.rotation_number)))
 
+    def kept_configuration(self) -> str:
+        """Return a configuration that reads what the API servers can once the old key is removed."""
+        return encryption.render(self.load_keys()[:1], "none")
+
     def remove_old_key(self) -> None:
         self._write_keys(self.load_keys()[:1])
 

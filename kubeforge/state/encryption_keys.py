@@ -1,0 +1,52 @@
+"""Finds the encryption-at-rest keys in the state directory: KubeForge's own, and an adopted cluster's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from kubeforge.state import local as states
+
+_MACHINE_PKI_DIRECTORY = "/etc/kubernetes/pki/"
+#: API servers before Kubernetes 1.13 used the second name.
+_KINDS = ("EncryptionConfiguration", "EncryptionConfig")
+
+
+def parse(content: bytes) -> dict[str, Any] | None:
+    """Return an EncryptionConfiguration, or None if `content` is something else."""
+    try:
+        document = next(yaml.safe_load_all(content), None)
+    except (yaml.YAMLError, ValueError):
+        return None
+    return document if isinstance(document, dict) and document.get("kind") in _KINDS else None
+
+
+def files(state: states.ClusterState) -> list[Path]:
+    """Return the files with keys. An adopted one comes first, because it overrides KubeForge's own."""
+    adopted_paths = (state.pki_dir / name for name in state.adopted_files())
+    own_paths = [state.encryption_config_file] if state.encryption_config_file.exists() else []
+    return [*(path for path in adopted_paths if parse(path.read_bytes())), *own_paths]
+
+
+def adopted_file(state: states.ClusterState, machine_path: str) -> Path | None:
+    """Return the state's copy of the configuration that the API servers read at `machine_path`."""
+    path = state.pki_dir / machine_path.removeprefix(_MACHINE_PKI_DIRECTORY)
+    return path if path != state.encryption_config_file and path in files(state) else None
+
+
+def merge(configurations: Iterable[bytes]) -> bytes:
+    """Return one configuration with the keys of all, or nothing without any. A single one is unchanged."""
+    contents = list(dict.fromkeys(filter(None, configurations)))
+    if len(contents) < 2:
+        return b"".join(contents)
+    rules = [rule for content in contents for rule in (parse(content) or {}).get("resources") or ()]
+    merged = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": _KINDS[0], "resources": rules}
+    return yaml.safe_dump(merged, sort_keys=False).encode()
+
+
+def read(state: states.ClusterState) -> bytes:
+    """Return one configuration with all of the state's keys, or nothing if it has none."""
+    return merge(path.read_bytes() for path in files(state))
