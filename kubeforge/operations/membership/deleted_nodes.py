@@ -22,7 +22,9 @@ _LIST_SECONDS = 10.0
 _READY_SECONDS = 60.0
 _POLL_SECONDS = 0.5
 #: A kubelet that is stopped or not installed is left to the roles.
-_RESTART = "if systemctl is-active --quiet kubelet; then systemctl restart kubelet && echo restarted; fi"
+_RESTART = (
+    "if systemctl is-active -q kubelet; then systemctl restart --no-block kubelet && echo restarted; fi"
+)
 
 
 def register_again(

@@ -45,7 +45,7 @@ Raises: VolumeError.
 """
 ESCAPED_PLUGIN_NAME: Final = "kubernetes.io~iscsi"
 _PLUGIN: Final = "kubernetes.io/iscsi"
-_UPSTREAM_MOUNT: Final = re.compile(r"/iface-([^/]+)/([^/]+?)-((?:iqn|eui|naa)\.[^/]+)-lun-(\d+)\Z")
+_DASH_BEFORE_TARGET_NAME: Final = re.compile(r"-(?=(?:iqn|eui|naa)\.)")
 
 
 class DiskState(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,11 +110,11 @@ class IscsiVolumes:
         Raises: OSError.
         """
         for path in mounts.mount_points_below(self._plugin_dir):
-            if not (match := _UPSTREAM_MOUNT.search(path)):
+            disk = _disk_of_upstream_mount(path)
+            if disk is None:
                 continue
-            # An iface with a colon was cloned for an initiator name. The pod's next sync adopts that disk.
-            disk = initiator.Disk(portals=(match[2],), iqn=match[3], lun=int(match[4]), face=match[1])
             directory = self._disk_directory(disk)
+            # An iface with a colon was cloned for an initiator name. The pod's next sync adopts that disk.
             if ":" in disk.face or os.path.exists(os.path.join(directory, "disk.json")):
                 continue
             for reference in mounts.other_mounts_of(path):
@@ -309,6 +309,16 @@ class IscsiVolumes:
                 log.error("state file %s is damaged: %s", path, error)
                 states[os.path.dirname(path)] = None
         return states
+
+
+def _disk_of_upstream_mount(path: str) -> initiator.Disk | None:
+    """Parses ``iface-<iface>/<portal>-<target>-lun-<LUN>`` at the end of a path."""
+    iface, name = path.split("/")[-2:]
+    portal_and_target, _, lun = name.rpartition("-lun-")
+    parts = _DASH_BEFORE_TARGET_NAME.split(portal_and_target, maxsplit=1)
+    if not iface.startswith("iface-") or len(parts) != 2 or not lun.isdecimal():
+        return None
+    return initiator.Disk(portals=(parts[0],), iqn=parts[1], lun=int(lun), face=iface.removeprefix("iface-"))
 
 
 def _write_disk_state(directory: str, state: DiskState, user: str) -> None:
