@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from control_plane.api import suggestions, yamltext
+from control_plane.api import nulls, suggestions, yamltext
 from control_plane.component_base.flags import UsageError, read_file
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -71,9 +71,9 @@ def strip_type_meta(
 
 
 def decode(body: dict[str, Any], kind: type[T], source: str) -> T:
-    """Strictly converts a parsed document to a struct."""
+    """Strictly converts a parsed document to a struct. A null field counts as omitted."""
     try:
-        return msgspec.convert(body, kind)
+        return msgspec.convert(nulls.drop_null_fields(body, kind), kind)
     except msgspec.ValidationError as error:
         raise UsageError(f"{source}: {_explain_decode_error(str(error), kind)}") from error
 

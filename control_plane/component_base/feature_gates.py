@@ -108,7 +108,7 @@ VolumeBindMountOptions WindowsCPUAndMemoryAffinity WindowsHostNetwork WorkloadWi
 #: and is not an error, so existing units still start. docs/compatibility.md describes each.
 NOT_IMPLEMENTED: Final = _parse_gate_names(
     """
-AggregatedDiscoveryRemoveBetaType ClientsAllowCARotation DetectCacheInconsistency EtcdRangeStream
+AggregatedDiscoveryRemoveBetaType ClientsAllowCARotation EtcdRangeStream
 ExtendWebSocketsToKubelet ExternalServiceAccountTokenSigner NFTablesNetlink
 OpenAPIEnums SizeBasedListCostEstimate StaleControllerConsistencyDaemonSet StaleControllerConsistencyHPA
 StaleControllerConsistencyJob StaleControllerConsistencyReplicaSet StaleControllerConsistencyStatefulSet

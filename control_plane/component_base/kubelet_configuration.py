@@ -15,7 +15,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from control_plane.api import suggestions
+from control_plane.api import nulls, suggestions
 from control_plane.component_base.feature_gates import Gates
 from control_plane.lib.duration import parse_duration
 
@@ -345,6 +345,7 @@ def read(document: Mapping[str, Any]) -> KubeletConfiguration:
         cleaned_document.setdefault(
             "nodeStatusReportFrequency", cleaned_document["nodeStatusUpdateFrequency"]
         )
+    cleaned_document = nulls.drop_null_fields(cleaned_document, KubeletConfiguration)
     config = msgspec.convert(cleaned_document, KubeletConfiguration, dec_hook=_decode_duration)
     if config.max_parallel_image_pulls > 1 and "serializeImagePulls" not in cleaned_document:
         config = msgspec.structs.replace(config, serialize_image_pulls=False)

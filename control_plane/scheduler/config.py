@@ -177,7 +177,7 @@ def _decode_plugin_args(profile: Profile, ignored_resources: Sequence[str]) -> A
         args = {key: value for key, value in item.args.items() if key not in ("apiVersion", "kind")}
         if item.args.get("kind") not in (None, kind.__name__):
             raise UsageError(f"{context}: the arguments are of kind {item.args['kind']}, not {kind.__name__}")
-        by_plugin[field] = configfile.decode(nulls.drop_null_fields(args, kind), kind, context)
+        by_plugin[field] = configfile.decode(args, kind, context)
         problem = by_plugin[field].problem()
         if problem:
             raise UsageError(f"{context}: {problem}")

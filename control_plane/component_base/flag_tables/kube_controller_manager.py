@@ -23,7 +23,7 @@ _CLOUD: Final = "cloud providers run in the cloud controller manager"
 _EVICTION_REQUESTS: Final = "EvictionRequests are not supported"
 _MIGRATION: Final = "leader migration is not supported"
 _QUOTAS: Final = "quotas are counted by the API server"
-_RECYCLER: Final = "volume recycling with pods is not supported"
+_RECYCLER: Final = "the recycler always uses the default pod and timeouts"
 #: Signers by their names in flags.
 SIGNERS: Final = {
     "kubelet-serving": "kubernetes.io/kubelet-serving",

@@ -36,6 +36,11 @@ POD_REFERENCED_OBJECTS: Final = 1_000
 POD_RESOURCE_NAMES: Final = 256
 #: ``spec.resourceClaims`` and the containers' references to them.
 POD_RESOURCE_CLAIMS: Final = 1_000
+#: Of one inline iSCSI volume. Each one costs several processes and a login.
+POD_ISCSI_PORTALS: Final = 32
+
+#: They are added after admission, so the later ones are ignored instead.
+POD_EPHEMERAL_CONTAINERS: Final = 500
 
 #: In all configMap, secret, downwardAPI and projected volumes of a pod. Directories count as files.
 POD_VOLUME_FILES: Final = 100_000

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final, cast
 
 from control_plane.api import meta, qos, resource_claims, v1
+from control_plane.node.kubelet import limits
 
 CONFIG_SOURCE: Final = "kubernetes.io/config.source"
 CONFIG_HASH: Final = "kubernetes.io/config.hash"
@@ -33,7 +34,8 @@ def init_containers(pod: v1.Pod) -> list[v1.Container]:
 
 def ephemeral_containers(pod: v1.Pod) -> list[v1.Container]:
     # An EphemeralContainer has every field of a Container.
-    return cast("list[v1.Container]", spec_of(pod).get("ephemeralContainers") or [])
+    entries = cast("list[v1.Container]", spec_of(pod).get("ephemeralContainers") or [])
+    return entries[: limits.POD_EPHEMERAL_CONTAINERS]
 
 
 def all_containers(pod: v1.Pod) -> Iterator[v1.Container]:

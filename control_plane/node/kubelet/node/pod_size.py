@@ -22,6 +22,8 @@ def _counts(pod: v1.Pod) -> Iterator[tuple[str, int, int]]:
     yield "containers", len(containers), limits.POD_CONTAINERS
     volumes = spec.get("volumes") or ()
     yield "volumes", len(volumes), limits.POD_VOLUMES
+    portals = max((len((volume.get("iscsi") or {}).get("portals") or ()) for volume in volumes), default=0)
+    yield "portals in an iSCSI volume", portals, limits.POD_ISCSI_PORTALS
     mounts = [mount for container in containers for mount in container.get("volumeMounts") or ()]
     devices = sum(len(container.get("volumeDevices") or ()) for container in containers)
     yield "volume mounts and devices", len(mounts) + devices, limits.POD_MOUNTS

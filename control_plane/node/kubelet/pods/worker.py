@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from control_plane.api import errors, meta, v1
 from control_plane.client import paused_namespaces, rest
 from control_plane.lib.backoff import exponential_delay, exponential_delays
-from control_plane.node.kubelet import config_map_and_secret_watches, metrics, pod_actions, pod_util
+from control_plane.node.kubelet import config_map_and_secret_watches, limits, metrics, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import resize
 from control_plane.node.kubelet.pods.address_check import AddressCheck
@@ -289,6 +289,11 @@ class PodWorker:
         status = self._publish_status()
         if self._stop_if_finished():
             return None
+        if len(pod_util.spec_of(pod).get("ephemeralContainers") or ()) > limits.POD_EPHEMERAL_CONTAINERS:
+            text = (
+                f"Only the first {limits.POD_EPHEMERAL_CONTAINERS} ephemeral containers of a pod are started"
+            )
+            services.record_event(pod, "Warning", "PodTooLarge", text, "")
         if cause := paused_namespaces.reasons.get(meta.namespace_of(pod)):
             raise SyncFailed("NamespacePaused", f"The kubelet ran out of memory {cause}")
         deadline = self._seconds_to_deadline(status)

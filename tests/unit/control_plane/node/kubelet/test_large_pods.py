@@ -248,6 +248,7 @@ async def test_pod_with_thousands_of_mounts_and_secret_keys_runs(node, objects, 
         ),
         ({"resources": {"limits": {f"hugepages-{index}Mi": "0" for index in range(257)}}}, "257 different"),
         ({"resourceClaims": many(1001, lambda index: {"name": f"r{index}"})}, "1001 ResourceClaims"),
+        ({"volumes": [{"name": "v", "iscsi": {"portals": many(33, str)}}]}, "33 portals"),
     ],
 )
 async def test_new_pod_beyond_a_size_limit_is_rejected(node, spec, text):
@@ -257,6 +258,22 @@ async def test_new_pod_beyond_a_size_limit_is_rejected(node, spec, text):
         status = await node.wait_for_status(pod, "Failed")
     assert status["reason"] == "PodTooLarge" and f"the pod has {text}" in status["message"]
     assert not node.calls
+
+
+async def test_ephemeral_containers_beyond_the_limit_are_not_started(node, monkeypatch):
+    monkeypatch.setattr(limits, "POD_EPHEMERAL_CONTAINERS", 1)
+    pod = node.pod()
+    async with node.kubelet() as pods:
+        pods.add_api_pod(pod)
+        await node.wait_for_status(pod, "Running")
+        pods.add_api_pod(
+            {**pod, "spec": {**pod["spec"], "ephemeralContainers": [container("a"), container("b")]}}
+        )
+        assert "the first 1 ephemeral containers" in await node.wait_for_event("PodTooLarge")
+        await wait_until(
+            lambda: node.status(pod).get("ephemeralContainerStatuses") and "StartContainer a" in node.calls
+        )
+    assert "CreateContainer b" not in node.calls
 
 
 async def test_running_pod_beyond_a_size_limit_survives_a_kubelet_restart(node, monkeypatch):
