@@ -35,7 +35,7 @@ def _resource_names(key: str) -> tuple[str, ...]:
         group, name = resource.group, resource.resource
     else:
         group, name, *_ = (*path.split("/"), "")
-    return f"{name}.{group}" if group else name, f"*.{group}", "*.*"
+    return f"{name}.{group}" if group else name, f"*.{group}", "*.*", path.partition("/")[0]
 
 
 class Keys:
