@@ -28,6 +28,11 @@ stand_ins: Final[dict[str, StandIn]] = dict.fromkeys(
 )
 
 
+def may_hide(namespace: str) -> bool:
+    """Whether caches lack objects of the namespace, or of any namespace if it is empty."""
+    return namespace in reasons if namespace else bool(reasons)
+
+
 def visible_part(resource: str, obj: Any) -> Any:
     """Returns the object as an informer should cache it, or None."""
     if (obj.get("metadata") or {}).get("namespace") not in reasons:

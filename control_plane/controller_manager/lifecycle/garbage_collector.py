@@ -17,6 +17,7 @@ from control_plane.api import scheme, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import Object, key_of, metadata, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
+from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import MERGE, STRATEGIC, Unavailable
@@ -249,6 +250,10 @@ class GarbageCollector:
         node = self._graph.get(uid)
         if node is None:
             return None
+        if (node.is_orphaning_dependents or node.is_deleting_dependents) and paused_namespaces.may_hide(
+            node.key.namespace
+        ):
+            return None  # Dependents that are missing from the graph would be deleted instead of orphaned.
         if node.is_orphaning_dependents:
             await self._orphan_dependents(node)
             return None

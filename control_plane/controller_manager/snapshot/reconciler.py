@@ -8,6 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, name_of, uid_of
 from control_plane.api.resources import GroupVersionResource
+from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -62,7 +63,8 @@ class SnapshotReconciler(abc.ABC, Generic[SnapshotT, ContentT, ClassT]):
                 await self._sync_content(content)
             return None
         current_snapshot = self._snapshot_informer.lister.get_by_key(key)
-        if current_snapshot is None:
+        # The PVCs of a paused namespace are not cached, and one may be being restored from the snapshot.
+        if current_snapshot is None or key.namespace in paused_namespaces.reasons:
             return None
         if is_deleting(current_snapshot):
             return await self._finalize_deletion(current_snapshot)

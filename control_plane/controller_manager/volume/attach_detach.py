@@ -36,6 +36,7 @@ from control_plane.api.resources import (
     PODS,
     VOLUME_ATTACHMENTS,
 )
+from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
@@ -73,6 +74,11 @@ def _attached_volume_names(node: v1.Node) -> list[str]:
     return [entry["name"] for entry in (node.get("status") or {}).get("volumesAttached") or ()]
 
 
+def _pv_volume_names(volume: v1.PersistentVolume) -> list[str]:
+    spec = attach_detach_state.pv_spec(volume)
+    return [spec.unique_name] if spec else []
+
+
 def _attachment_name(volume: str, node: str) -> str:
     """Returns the name of the volume's VolumeAttachment, or an empty string if it is not a CSI volume."""
     csi = volume_names.csi_driver_and_handle(volume)
@@ -107,6 +113,7 @@ class AttachDetachController:
         self._attachment_informer: Informer[v1.VolumeAttachment] = informers.informer(VOLUME_ATTACHMENTS)
         self._pod_informer.add_index(CLAIM_INDEX, index_by_claim)
         self._pod_informer.add_index("nodeName", index_by_node)
+        self._pv_informer.add_index(_BY_VOLUME, _pv_volume_names)
         self._node_informer.add_index(_BY_VOLUME, _attached_volume_names)
         self._attachment_informer.add_index(
             _BY_VOLUME, lambda attachment: (_attachment_volume_name(attachment),)
@@ -365,6 +372,8 @@ class AttachDetachController:
                 if attachment is None:
                     self._mark_detached(volume, node_name)
                 return None if attachment is None else _RECHECK_SECONDS
+        if paused_namespaces.reasons and self._may_have_hidden_consumers(volume):
+            return None  # The process restarts when the pause is over.
         now = self._clock.monotonic()
         if state.unneeded_since is None:
             state.unneeded_since = now
@@ -391,6 +400,14 @@ class AttachDetachController:
         if in_use:
             FORCED_DETACHES.labels(reason).inc()
         return None if attachment is None else _RECHECK_SECONDS
+
+    def _may_have_hidden_consumers(self, volume: str) -> bool:
+        """Whether a pod of a paused namespace may need the volume. Without a PV, any namespace can."""
+        claim_refs = [
+            pv["spec"].get("claimRef") for pv in self._pv_informer.lister.by_index(_BY_VOLUME, volume)
+        ]
+        namespaces = {reference.get("namespace") or "" for reference in claim_refs if reference}
+        return any(map(paused_namespaces.may_hide, namespaces or {""}))
 
     def _mark_detached(self, volume: str, node: str) -> None:
         self._actual.remove(volume, node)

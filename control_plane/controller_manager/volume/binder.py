@@ -109,7 +109,9 @@ class VolumeBinder:
         if not key.namespace:
             volume = self._pv_informer.lister.get_by_key(key)
             if volume is None or not binder_updates.awaits_recycling(volume):
-                await self._recycler.cancel(key.name)
+                is_being_emptied = await self._recycler.cancel(key.name)
+                if is_being_emptied and volume is not None and not volume["spec"].get("claimRef"):
+                    return None  # It becomes available when the recycler pod is gone.
             if volume is not None:
                 await self._sync_volume(volume)
             return None
@@ -310,7 +312,7 @@ class VolumeBinder:
         if (volume.get("status") or {}).get("phase") not in ("Released", "Failed"):
             volume = await self._set_volume_phase(volume, "Released")
         policy = volume["spec"].get("persistentVolumeReclaimPolicy") or "Retain"
-        if policy == "Recycle":
+        if policy == "Recycle" and not annotations_of(volume).get(binder_updates.MIGRATED_TO):
             await self._recycle_volume(volume)
         elif policy == "Delete" and (problem := binder_updates.deletion_problem(volume)):
             await self._fail_volume(volume, "VolumeFailedDelete", problem)

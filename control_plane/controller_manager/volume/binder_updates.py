@@ -17,6 +17,7 @@ from control_plane.api.meta import (
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 BETA_PROVISIONER = "volume.beta.kubernetes.io/storage-provisioner"
+MIGRATED_TO = "pv.kubernetes.io/migrated-to"
 RECYCLE_FAILED = "Recycle failed: "
 #: In-tree provisioners whose volumes a CSI driver's provisioner may delete.
 _MIGRATED_PLUGINS = (
@@ -115,7 +116,7 @@ def unbind_volume(volume: v1.PersistentVolume) -> v1.PersistentVolume:
 def has_external_provisioner(volume: v1.PersistentVolume) -> bool:
     """Whether deleting the volume is left to a provisioner. That includes CSI volumes that a user created."""
     annotations = annotations_of(volume)
-    is_migrated = annotations.get("pv.kubernetes.io/migrated-to")
+    is_migrated = annotations.get(MIGRATED_TO)
     return bool(annotations.get(PROVISIONED_BY) or is_migrated or volume["spec"].get("csi"))
 
 
@@ -124,9 +125,7 @@ def deletion_problem(volume: v1.PersistentVolume) -> str:
     annotations = annotations_of(volume)
     provisioner = annotations.get(PROVISIONED_BY) or ""
     plugin = provisioner.removeprefix("kubernetes.io/")
-    if plugin not in (provisioner, *_MIGRATED_PLUGINS) and not annotations.get(
-        "pv.kubernetes.io/migrated-to"
-    ):
+    if plugin not in (provisioner, *_MIGRATED_PLUGINS) and not annotations.get(MIGRATED_TO):
         return f"no volume plugin matched name: {provisioner}"
     if has_external_provisioner(volume):
         return ""

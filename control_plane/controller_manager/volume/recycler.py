@@ -12,11 +12,13 @@ from control_plane.api import pvc_matching, quantity, v1
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import is_deleting, name_of, namespace_of, resource_version_of, uid_of
 from control_plane.api.resources import PERSISTENT_VOLUMES, PODS
+from control_plane.client import paused_namespaces
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 
 _NAMESPACE: Final = "default"
 _POD_PREFIX: Final = "recycler-for-"
+_CONTAINER: Final = "pv-recycler"
 _IMAGE: Final = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6"
 _SCRIPT: Final = 'cd /scrub && find . -mindepth 1 -delete && [ -z "$(ls -A)" ]'
 _SECONDS_PER_GIB: Final = 30
@@ -39,22 +41,28 @@ def recycler_pod(volume: v1.PersistentVolume) -> v1.Pod:
         source["hostPath"], min_seconds = {"path": volume["spec"]["hostPath"]["path"]}, 60
     gibibytes = quantity.value(pvc_matching.pv_capacity(volume)) >> 30
     container: v1.Container = {
-        "name": "pv-recycler",
+        "name": _CONTAINER,
         "image": _IMAGE,
         "command": ["/bin/sh", "-c", _SCRIPT],
         "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}],
     }
-    return {
+    pod: v1.Pod = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {"name": _POD_PREFIX + name_of(volume), "namespace": _NAMESPACE},
         "spec": {
             "restartPolicy": "Never",
             "activeDeadlineSeconds": max(min_seconds, gibibytes * _SECONDS_PER_GIB),
+            # The shell ignores SIGTERM, and would go on deleting files.
+            "terminationGracePeriodSeconds": 1,
             "volumes": [source],
             "containers": [container],
         },
     }
+    if nodes := (volume["spec"].get("nodeAffinity") or {}).get("required"):
+        # On another node, the same path holds other data.
+        pod["spec"]["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": nodes}}
+    return pod
 
 
 class Recycler:
@@ -77,6 +85,10 @@ class Recycler:
 
         Raises: RecycleFailed.
         """
+        if any(
+            map(paused_namespaces.may_hide, (_NAMESPACE, volume["spec"]["claimRef"].get("namespace") or ""))
+        ):
+            return False  # The cache lacks the recycler pod, or the pods that may still use the volume.
         name = name_of(volume)
         pod = self._pod_informer.lister.get(_POD_PREFIX + name, _NAMESPACE)
         if pod is None:
@@ -106,10 +118,16 @@ class Recycler:
         self._pod_uids[name_of(volume)] = uid_of(pod)
         self._pod_informer.cache_own_write(pod)
 
-    async def cancel(self, name: str) -> None:
-        """Stops the pod of a PV that is no longer to be recycled, and forgets the PV."""
+    async def cancel(self, name: str) -> bool:
+        """Stops the pod of a PV that is no longer to be recycled, even if an earlier process created it.
+
+        Returns whether the pod may still delete files.
+        """
         self._retry_times.pop(name, None)
-        pod = self._pod_informer.lister.get(_POD_PREFIX + name, _NAMESPACE)
-        if pod is not None and uid_of(pod) == self._pod_uids.get(name):
-            await self._client.delete(PODS, name_of(pod), _NAMESPACE, uid=uid_of(pod))
         self._pod_uids.pop(name, None)
+        pod = self._pod_informer.lister.get(_POD_PREFIX + name, _NAMESPACE)
+        if pod is None or all(item["name"] != _CONTAINER for item in pod["spec"].get("containers") or ()):
+            return False
+        if not is_deleting(pod):
+            await self._client.delete(PODS, name_of(pod), _NAMESPACE, uid=uid_of(pod))
+        return (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed")

@@ -8,6 +8,7 @@ from control_plane.api import errors
 from control_plane.api.resources import EVENTS, NODES, PODS, VOLUME_ATTACHMENTS
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS as PVCS
 from control_plane.api.resources import PERSISTENT_VOLUMES as PVS
+from control_plane.client import paused_namespaces
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -219,3 +220,31 @@ async def test_missing_attacher_is_reported_after_two_minutes():
         await world.clock.advance(2)
         (event,) = world.all(EVENTS)
         assert "timed out waiting for external-attacher of example.com CSI driver" in event["message"]
+
+
+@pytest.mark.parametrize("source", [CSI, ISCSI, None], ids=["csi", "iscsi", "inline"])
+async def test_disk_of_a_paused_namespace_stays_attached(source, monkeypatch):
+    world = Storage()
+    async with world.running(AttachDetachController):
+        if source:
+            world.add_volume(source)
+        world.add_pod("n1", source=None if source else ISCSI)
+        await world.settle()
+        attached = world.attached()
+        assert list(attached) == ["n1"]
+    monkeypatch.setitem(paused_namespaces.reasons, "ns", "for a test")
+    world = world.restarted()
+    async with world.running(AttachDetachController):
+        await world.set_status("n1", conditions=[{"type": "Ready", "status": "Unknown"}])
+        await world.settle(3600)
+        assert world.attached() == attached
+
+
+@both_plugins
+async def test_disk_moves_while_another_namespace_is_paused(source, name, monkeypatch):
+    monkeypatch.setitem(paused_namespaces.reasons, "other", "for a test")
+    world = Storage()
+    async with world.running(AttachDetachController):
+        await world.start_rolling_update(source, name)
+        await world.set_status("n1", volumesInUse=None)
+        assert world.attached() == {"n2": [name]}

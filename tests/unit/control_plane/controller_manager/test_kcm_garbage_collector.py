@@ -9,6 +9,7 @@ import pytest
 from control_plane.api.errors import not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, LEASES, PODS, REPLICA_SETS, GroupVersionResource
+from control_plane.client import paused_namespaces
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.lifecycle import garbage_collector, garbage_graph
@@ -210,3 +211,15 @@ def test_gc_monitors_every_stored_resource_once() -> None:
     assert len({(item.group, item.resource) for item in collected}) == len(collected)
     assert LEASES in collected
     assert not any(item.resource == "events" for item in collected)
+
+
+@pytest.mark.parametrize("finalizer", ["orphan", "foregroundDeletion"])
+@pytest.mark.parametrize(("namespace", "waits"), [("", True), ("paused", True), ("ns", False)])
+async def test_owner_keeps_its_finalizer_while_dependents_may_be_in_a_paused_namespace(
+    cluster: Cluster, finalizer: str, namespace: str, waits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(paused_namespaces.reasons, "paused", "for a test")
+    await cluster.collector.reconcile(
+        cluster.add("owner", finalizers=(finalizer,), deleting=True, namespace=namespace)
+    )
+    assert [name for name, _ in cluster.server.patched] == ([] if waits else ["owner"])

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from control_plane.api.data_sources import SNAPSHOT_CLASSES, SNAPSHOT_CONTENTS, SNAPSHOTS
+import pytest
+
+from control_plane.api.data_sources import AS_SOURCE_FINALIZER, SNAPSHOT_CLASSES, SNAPSHOT_CONTENTS, SNAPSHOTS
 from control_plane.api.errors import generic_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
@@ -15,6 +17,7 @@ from control_plane.api.resources import (
     SUBJECT_ACCESS_REVIEWS,
     GroupVersionResource,
 )
+from control_plane.client import paused_namespaces
 from control_plane.controller_manager.snapshot.controller import SnapshotController
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -83,3 +86,18 @@ async def test_snapshot_controller_is_idle_while_external_one_runs() -> None:
         world.trusted = False
         await world.clock.advance(LOOK)
         assert world.names(SNAPSHOT_CONTENTS) == ["snapcontent-early", "snapcontent-theirs"]
+
+
+async def test_snapshot_in_a_paused_namespace_is_not_released_while_a_pvc_may_be_restored_from_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(paused_namespaces.reasons, "ns", "for a test")
+    world = SnapshotWorld()
+    world.served = True
+    meta = {"name": "s", "namespace": "ns", "finalizers": [AS_SOURCE_FINALIZER]}
+    spec = {"source": {"persistentVolumeClaimName": "c"}}
+    world.store(SNAPSHOTS, {"metadata": {**meta, "deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec})
+    async with world.running(SnapshotController):
+        await world.clock.advance(LOOK)
+        assert world.names(SNAPSHOTS) == ["s"]
+        assert world.find(SNAPSHOTS, "s")["metadata"]["finalizers"] == [AS_SOURCE_FINALIZER]

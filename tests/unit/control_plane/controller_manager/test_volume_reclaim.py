@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+import subprocess
+
 import pytest
 
 from control_plane.api import pvc_matching
@@ -9,7 +12,8 @@ from control_plane.api.meta import is_deleting
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS as PVCS
 from control_plane.api.resources import PERSISTENT_VOLUMES as PVS
 from control_plane.api.resources import PODS
-from control_plane.controller_manager.volume import protection
+from control_plane.client import paused_namespaces
+from control_plane.controller_manager.volume import protection, recycler
 from control_plane.controller_manager.volume.binder import VolumeBinder
 from control_plane.controller_manager.volume.expander import VolumeExpander
 from tests.unit.control_plane.controller_manager.world import World
@@ -133,3 +137,65 @@ def test_terminating_pod_whose_containers_have_stopped_leaves_its_pvc_unused():
         "status": {"phase": "Running", "containerStatuses": [{"state": {"terminated": {}}}]},
     }
     assert not protection.references_pvc(pod, {"metadata": REFERENCE})
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"persistentVolumeReclaimPolicy": "Retain"}, {"claimRef": None}],
+    ids=["retained", "offered-again"],
+)
+async def test_recycler_pod_of_an_earlier_process_is_stopped_before_the_pv_is_reused(change):
+    world = released_world("Recycle", status={"phase": "Released"})
+    world.store(PODS, recycler.recycler_pod(volume(world)))
+    await world.patch(PVS, "v", {"spec": change})
+    async with world.running(VolumeBinder):
+        assert is_deleting(world.find(PODS, "recycler-for-v", "default"))
+        assert volume(world)["status"]["phase"] == "Released"
+        world.remove(PODS, "recycler-for-v", "default")
+        await world.clock.advance(0)
+        assert volume(world)["status"]["phase"] == ("Available" if "claimRef" in change else "Released")
+
+
+async def test_unrelated_pod_with_a_recycler_name_is_left_alone():
+    world = released_world("Retain")
+    meta = {"name": "recycler-for-v", "namespace": "default"}
+    world.store(PODS, {"metadata": meta, "spec": {"containers": [{"name": "app"}]}})
+    async with world.running(VolumeBinder):
+        assert not is_deleting(world.find(PODS, "recycler-for-v", "default"))
+        assert volume(world)["status"]["phase"] == "Released"
+
+
+async def test_host_path_is_emptied_only_on_the_nodes_of_its_pv():
+    terms = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]}
+    world = released_world("Recycle", {"hostPath": {"path": "/data"}, "nodeAffinity": {"required": terms}})
+    async with world.running(VolumeBinder):
+        affinity = world.find(PODS, "recycler-for-v", "default")["spec"].get("affinity")
+        assert affinity == {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
+
+
+@pytest.mark.parametrize("namespace", ["ns", "default"])
+async def test_pv_is_not_recycled_while_its_pods_or_the_recycler_pod_are_invisible(namespace, monkeypatch):
+    monkeypatch.setitem(paused_namespaces.reasons, namespace, "for a test")
+    world = released_world("Recycle")
+    async with world.running(VolumeBinder):
+        await world.clock.advance(60)
+        assert (volume(world)["status"]["phase"], world.all(PODS)) == ("Released", [])
+
+
+async def test_migrated_pv_is_left_to_its_csi_driver():
+    world = released_world("Recycle", annotations={"pv.kubernetes.io/migrated-to": "example.com"})
+    async with world.running(VolumeBinder):
+        assert (volume(world)["status"]["phase"], world.all(PODS)) == ("Released", [])
+
+
+def test_recycler_command_removes_every_name_and_follows_no_link(tmp_path):
+    scrub, outside = tmp_path / "scrub", tmp_path / "outside"
+    for directory in (scrub / ".hidden" / "a b", outside):
+        directory.mkdir(parents=True)
+    for path in (*(scrub / name for name in ("..x", "-rf", "a\nb", "*", ".hidden/a b/c")), outside / "kept"):
+        path.touch()
+    (scrub / "link").symlink_to(outside)
+    (container,) = recycler.recycler_pod(volume(released_world("Recycle")))["spec"]["containers"]
+    command = [part.replace("/scrub", shlex.quote(str(scrub))) for part in container["command"]]
+    subprocess.run(command, cwd=scrub, check=True, timeout=60)
+    assert (list(scrub.iterdir()), list(outside.iterdir())) == ([], [outside / "kept"])
