@@ -131,7 +131,8 @@ def _paths(ingress: Object) -> list[tuple[str, Object]]:
     spec = ingress.get("spec") or {}
     default = {"backend": spec.get("defaultBackend")}
     paths = []
-    for rule in spec.get("rules") or ({},):
+    rules: Sequence[Object] = spec.get("rules") or ({},)
+    for rule in rules:
         host, listed = str(rule.get("host") or ANY), (rule.get("http") or {}).get("paths") or ()
         paths += [(host, path) for path in listed]
         paths += [(host, default)] if default["backend"] or not listed else []

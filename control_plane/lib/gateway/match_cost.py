@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import bisect
 import re
+import string
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -18,12 +19,14 @@ from control_plane.lib.gateway import limits
 #: Longer than any request that HAProxy accepts.
 UNLIMITED = 1 << 19
 _TOKEN = re.compile(
-    r"""(?P<flags>\(\?[is]\)) | (?P<open>\((?:\?[is]*:|\?[=!])?) | (?P<close>\)) | (?P<bar>\|)
-    | (?P<repeat>(?:[*+?]|\{(?P<least>\d+)(?P<comma>,?)(?P<most>\d*)\})\??)
-    | (?P<anchor>[$^]|\\[zbB]) | (?P<set>\.|\\[dDwWsS]|\[\^?(?:\\.|[^\\\]])+\])
+    r"""(?P<flags>\(\?[is]\)) | (?P<open>\((?:\?[is]?:|\?[=!])?) | (?P<close>\)) | (?P<bar>\|)
+    | (?P<repeat>(?:[*+?]|\{(?P<least>\d{1,4}+)(?P<comma>,?)(?P<most>\d{0,4}+)\})\??)
+    | (?P<anchor>[$^]|\\[zbB]) | (?P<set>\.|\\[dDwWsS]|\[(?:\\.|[^\\\[\]])*+\]?)
     | (?P<literal>\\x[0-9a-f]{2}|\\.|.)""",
     re.VERBOSE | re.DOTALL,
 )
+_MEMBER = re.compile(r"(\\[dDwWsS])|(\\x[0-9a-f]{2}|\\?.)(?:-(\\x[0-9a-f]{2}|\\?.))?", re.DOTALL)
+_SHORTHANDS = {"d": string.digits, "w": f"{string.ascii_letters}{string.digits}_", "s": string.whitespace}
 #: JIT-compiled code compares several literal characters at once.
 _LITERAL_COST = 0.25
 
@@ -153,10 +156,26 @@ def _repetitions(token: re.Match[str] | None) -> tuple[int, int | None]:
 
 
 def _can_match(item: str, literal: str) -> bool:
-    if "--" in item or any(sign * 2 in item for sign in "&~|"):
-        return True  # Python warns about these in a class.
-    character = chr(int(literal[2:], 16)) if len(literal) == 4 else literal[-1]
-    return any(re.match(item, variant, re.DOTALL) for variant in {character.lower(), character.upper()})
+    """Whether a character or class matches a literal character in either case."""
+    if item == ".":
+        return True
+    is_negated = item.startswith("[^")
+    members = _MEMBER.findall(item[1 + is_negated : -1] if item.startswith("[") else item)
+
+    def is_member(character: str) -> bool:
+        return any(
+            (character in _SHORTHANDS[shorthand[1].lower()]) == shorthand.islower()
+            if shorthand
+            else _character(first) <= character <= _character(last or first)
+            for shorthand, first, last in members
+        )
+
+    character = _character(literal)
+    return any(is_member(variant) != is_negated for variant in (character.lower(), character.upper()))
+
+
+def _character(literal: str) -> str:
+    return chr(int(literal[2:], 16)) if len(literal) == 4 else literal[-1]
 
 
 def total(costs: Iterable[Cost]) -> Cost:

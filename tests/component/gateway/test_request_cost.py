@@ -61,10 +61,10 @@ def test_expensive_patterns_cost_a_request_little_cpu_time(proxy: Proxy, build) 
     for template in EXPENSIVE:
         plan = proxy.serve_ingresses_and_gateways(*build([template.format(n) for n in range(COUNT)]))
         assert {fault.reason for fault in plan.faults} <= {"ExpensivePatterns"}
-        for length in (60, 250, 500, 1000, 2000, 4000, 8000):
+        for length in (60, 250, 500, 1000, 2000, 4000, 8000, 30_000):
             # The end has the characters without which PCRE2 would not even try.
             subject, before = "a" * length + "-x0123456789", proxy.cpu_seconds()
-            proxy.send_request(f"/{subject}?x={subject}", X=subject)
+            proxy.send_request(f"/{subject}?x={subject}" if length <= 8000 else "/", X=subject)
             assert proxy.cpu_seconds() - before < 1, (template, length)
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from control_plane.lib.gateway import forwarded_headers, normalization
+from control_plane.lib.gateway import forwarded_headers, match_cost, normalization
 from control_plane.lib.gateway.nginx import paths, rewrites, variables
 from control_plane.lib.gateway.nginx.output import Output
 from control_plane.lib.gateway.nginx.snippets import Condition, Header, Snippet, Step
@@ -49,8 +50,7 @@ class Rules:
         self._condition_numbers = {
             condition: number for number, condition in enumerate(dict.fromkeys(conditions))
         }
-        # The conditions share the budget for matching, and are evaluated again after a server's rewrite.
-        self._shares = max(len(self._condition_numbers), 1) * (2 if self._changes_route else 1)
+        self._condition_counts = Counter(_is_expensive(condition) for condition in self._condition_numbers)
         self.rewrites_path = any(not step.status and step.phase == "path" for step in self._rewrite_steps)
         self.is_guarded = bool(conditions) or any(snippet.restricts_access for snippet in snippets)
         """Whether the frontend must decode the path, and reject other spellings of it."""
@@ -144,15 +144,16 @@ class Rules:
 
     def _condition_rules(self, condition: Condition) -> Iterator[str]:
         subject = _condition_sample(condition)
-        # A search finds the same without a leading `.*`, which would make it quadratic.
-        pattern = "(?s:.*?)" + re.sub(r"^(\(\?i?:)\.\*(?![?+*{])", r"\1", condition.pattern)
+        pattern = _search_pattern(condition)
+        # Cheap conditions share one budget, and the others another. A server's rewrite evaluates all twice.
+        shares = self._condition_counts[_is_expensive(condition)] * (2 if self._changes_route else 1)
         set_match_rule = f"http-request set-var(txn.match{self._condition_numbers[condition]}) bool(1)"
         if condition.variable.startswith(("arg_", "cookie_")):
             # An ACL would try every occurrence, and NGINX reads the first.
             yield "http-request unset-var(txn.subject)"
             yield f"http-request set-var(txn.subject) {subject}"
             subject = "var(txn.subject)"
-        guards, line = rewrites.guarded_pattern(subject, pattern, self._output_collector, shares=self._shares)
+        guards, line = rewrites.guarded_pattern(subject, pattern, self._output_collector, shares=shares)
         yield from guards
         has_value = f"{{ {subject} -m len gt 0 }}"
         file = self._output_collector.add_data_file((line,))
@@ -179,6 +180,15 @@ def _condition_sample(condition: Condition) -> str:
 def _anchored_pattern(condition: Condition) -> str:
     """Return the pattern for a search from the start. An unanchored one would restart the step limit."""
     return f"(?s:.*?){condition.pattern}"
+
+
+def _search_pattern(condition: Condition) -> str:
+    """A search finds the same without a leading ``.*``, which would make it quadratic."""
+    return "(?s:.*?)" + re.sub(r"^(\(\?i?:)\.\*(?![?+*{])", r"\1", condition.pattern)
+
+
+def _is_expensive(condition: Condition) -> bool:
+    return bool(match_cost.estimate(_search_pattern(condition)).cost.quadratic)
 
 
 def _response_rule(step: Step) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from control_plane.lib.gateway import match_cost
@@ -39,3 +41,13 @@ def test_only_patterns_whose_prefixes_can_both_match_add_up() -> None:
 @pytest.mark.parametrize("pattern", ["/a|/b", r"/a\(|/b\)", "/a[(]|/b[)]"])
 def test_alternatives_have_no_common_prefix(pattern: str) -> None:
     assert paths.literal_prefix_pattern(pattern) == "/"
+
+
+@pytest.mark.parametrize(
+    "item", [".", "a", r"\.", r"\d", r"\W", "[^/]", "[a-f0-9-]", r"[^\s\]]", r"[\x20-\-]"]
+)
+def test_repetition_is_linear_only_before_a_character_that_it_cannot_match(item: str) -> None:
+    for character in "aG0/.-] _":
+        literal = r"\x20" if character == " " else re.escape(character)
+        can_match = bool(re.fullmatch(item, character, re.IGNORECASE))
+        assert bool(match_cost.estimate(f"{item}+{literal}.*$").cost.quadratic) is can_match, character
