@@ -100,3 +100,5 @@ class RequestContext(msgspec.Struct, kw_only=True):
     #: The keys and revisions of the storage guards that admission has put on the write.
     guards: list[tuple[str, int]] = msgspec.field(default_factory=list)
     accidents: FaultHooks | None = None
+    #: What to call once a watch has sent its initial events. It is None if there are none.
+    after_initial_events: list[Callable[[], None]] | None = None

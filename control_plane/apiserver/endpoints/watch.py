@@ -73,6 +73,8 @@ async def watch(
         context.accidents.on_watch_started(open_watch.watch)
     try:
         warning_headers.add_warnings(request, context)
+        if open_watch is not None and open_watch.initial:
+            context.after_initial_events = []
         output = watch_output.open_watch_output(request, response_format)
         if open_watch is None:
             assert refusal is not None
@@ -89,6 +91,7 @@ async def watch(
                 counters,
                 phase,
                 context.user.name,
+                context.after_initial_events or (),
             )
             try:
                 await output.run(event_sender.run())
@@ -118,7 +121,9 @@ class _EventSender:
         counters: watch_metrics.WatchCounters,
         phase: float = 0.0,
         user: str = "",
+        after_initial_events: Sequence[Callable[[], None]] = (),
     ) -> None:
+        self._after_initial_events = after_initial_events
         self._user = user
         self._max_inline_bytes = responses.max_inline_bytes(rendering.response_format)
         self._bookmark_phase = phase
@@ -134,6 +139,8 @@ class _EventSender:
     async def run(self) -> None:
         """Sends events until the deadline or a failure."""
         await self._send_initial_events()
+        for callback in self._after_initial_events:
+            callback()
         self._is_following = True
         watch, matches = self._open_watch.watch, self._open_watch.matches
         now = time.monotonic()

@@ -6,6 +6,7 @@ Source: k8s.io/apiserver/pkg/server/config.go.
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
@@ -79,18 +80,21 @@ class ConfiguredFilters:
             self.request_limiter, self.in_flight_counts = max_in_flight, max_in_flight.in_flight_counts
             return
 
-        def count_objects(group: str, version: str, resource: str) -> int | None:
+        def measure(quantity: Callable[[str], int], group: str, version: str, resource: str) -> int | None:
             api_resource = catalog.find_resource(group, version, resource)
             if api_resource is None or not api_resource.storage_prefix:
                 return None
             try:
-                return store.count(api_resource.storage_prefix)
+                return quantity(api_resource.storage_prefix)
             except ValueError:
                 return None
 
         self.flow_control = Controller(store, max_reads + max_writes, self._clock, usage)
         fairness_filter = PriorityAndFairness(
-            self.flow_control, count_objects, request_timeout=values.get_duration_seconds("request-timeout")
+            self.flow_control,
+            functools.partial(measure, store.count),
+            request_timeout=values.get_duration_seconds("request-timeout"),
+            size=functools.partial(measure, store.size),
         )
         self.request_limiter, self.in_flight_counts = fairness_filter, fairness_filter.in_flight_counts
         REGISTRY.register(flow_metrics.FlowControlMetrics(self.flow_control))

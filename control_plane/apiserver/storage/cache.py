@@ -97,7 +97,7 @@ class ResourceCache:
         self.key_prefix = f"{ROOT}{prefix}/"
         self.namespaced = namespaced
         self.get_attrs = attributes
-        self.object_count = 0
+        self.object_count = self.object_bytes = 0
         self.history_floor_revision = 0
         self.last_change_revision = 0
         self.history: deque[Event] = deque()
@@ -184,8 +184,11 @@ class ResourceCache:
             bucket = self._buckets_by_namespace[entry.namespace] = Bucket()
             self._sorted_namespaces = None
         previous_entry = bucket.put(entry)
+        self.object_bytes += len(entry.data)
         if previous_entry is None:
             self.object_count += 1
+        else:
+            self.object_bytes -= len(previous_entry.data)
         node = entry.fields.get(NODE_NAME)
         if previous_entry is not None and previous_entry.fields.get(NODE_NAME) != node:
             self._remove_from_node_index(previous_entry)
@@ -211,6 +214,7 @@ class ResourceCache:
         previous_entry = bucket.remove(name) if bucket else None
         if previous_entry is not None:
             self.object_count -= 1
+            self.object_bytes -= len(previous_entry.data)
             self._remove_from_node_index(previous_entry)
             if bucket and not bucket.names:
                 del self._buckets_by_namespace[namespace]

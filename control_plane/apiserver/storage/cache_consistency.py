@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -18,11 +19,17 @@ import msgspec
 
 from control_plane.apiserver.storage import paging
 from control_plane.apiserver.storage.cache import ROOT
-from control_plane.apiserver.storage.interface import Backend, BackendUnavailable, RevisionCompacted
+from control_plane.apiserver.storage.interface import (
+    PAGE_BYTES,
+    Backend,
+    BackendUnavailable,
+    RevisionCompacted,
+)
 
 log = logging.getLogger(__name__)
 
 INTERVAL: Final = 300.0
+SMALL_VALUE_BYTES: Final = PAGE_BYTES // paging.MAX_KEYS
 _RETRY_SECONDS: Final = 1.0
 
 
@@ -31,6 +38,18 @@ class Snapshot(msgspec.Struct, frozen=True):
 
     revision: int
     revisions_by_key: dict[str, int]
+    #: The sizes of the values above ``SMALL_VALUE_BYTES``.
+    large_sizes_by_key: dict[str, int] = {}
+
+
+def _page_length(keys: list[str], start: str, large_sizes: dict[str, int]) -> int:
+    """How many of the sorted keys to ask for, because etcd loads their values even if it sends none."""
+    first, size = bisect_left(keys, start), 0
+    for count, key in enumerate(keys[first : first + paging.MAX_KEYS], 1):
+        size += large_sizes.get(key, 0)
+        if size > PAGE_BYTES // 2:
+            return count
+    return paging.MAX_KEYS
 
 
 async def find_difference(backend: Backend, snapshot: Snapshot) -> str:
@@ -39,10 +58,10 @@ async def find_difference(backend: Backend, snapshot: Snapshot) -> str:
     Raises: BackendUnavailable, RevisionCompacted.
     """
     cached, start = snapshot.revisions_by_key, ""
+    keys = sorted(cached) if snapshot.large_sizes_by_key else []
     while True:
-        page = await backend.list(
-            ROOT, start=start, limit=paging.MAX_KEYS, revision=snapshot.revision, keys_only=True
-        )
+        limit = _page_length(keys, start, snapshot.large_sizes_by_key)
+        page = await backend.list(ROOT, start=start, limit=limit, revision=snapshot.revision, keys_only=True)
         for item in page.items:
             if cached.pop(item.key, None) not in (item.revision, 0):
                 return f"{item.key} is missing or has another revision than {item.revision}"
@@ -65,9 +84,10 @@ class ConsistencyChecker:
         self._requested.set()
 
     async def run(self) -> None:
+        retry_seconds = 0.0
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL):
+                async with asyncio.timeout(retry_seconds or INTERVAL):
                     await self._requested.wait()
             self._requested.clear()
             if (snapshot := self._take_snapshot()) is None:
@@ -76,9 +96,9 @@ class ConsistencyChecker:
                 difference = await find_difference(self._backend, snapshot)
             except (BackendUnavailable, RevisionCompacted) as error:
                 log.info("cannot compare the watch cache with the datastore, trying again: %s", error)
-                await asyncio.sleep(_RETRY_SECONDS)
-                self.request_check()
+                retry_seconds = min(2 * retry_seconds or _RETRY_SECONDS, INTERVAL)
                 continue
+            retry_seconds = 0.0
             if difference:
                 log.error(
                     "reloading the watch cache, which differs from the datastore at revision %d: %s",

@@ -257,10 +257,17 @@ class Replica:
         if self.unready_reason:
             return None
         revisions = {key: item.revision for key, item in self._unregistered_values.items()}
+        small = cache_consistency.SMALL_VALUE_BYTES
+        sizes = {
+            key: size for key, item in self._unregistered_values.items() if (size := len(item.value)) > small
+        }
         for resource in self.resources.values():
-            revisions.update((entry.key, entry.revision) for entry in resource.scan())
+            for entry in resource.scan():
+                revisions[entry.key] = entry.revision
+                if len(entry.data) > small:
+                    sizes[entry.key] = len(entry.data)
             revisions.update(dict.fromkeys(resource.unreadable_reasons, 0))
-        return cache_consistency.Snapshot(self.revision_gate.revision, revisions)
+        return cache_consistency.Snapshot(self.revision_gate.revision, revisions, sizes)
 
     async def _reload(self) -> None:
         """Replaces the watch with one that begins by reloading the cache."""

@@ -352,6 +352,9 @@ class Store(Protocol):
 
     def count(self, prefix: str) -> int: ...
 
+    def size(self, prefix: str) -> int:
+        """The bytes of all cached objects, as JSON."""
+
     async def get(self, prefix: str, namespace: str, name: str) -> Entry | None:
         """Returns an entry with a consistent read."""
 

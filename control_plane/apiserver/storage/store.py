@@ -166,6 +166,9 @@ class CachedStore:
     def count(self, prefix: str) -> int:
         return self._resource_cache_for(prefix).object_count
 
+    def size(self, prefix: str) -> int:
+        return self._resource_cache_for(prefix).object_bytes
+
     async def get(self, prefix: str, namespace: str, name: str) -> Entry | None:
         await self.wait_until_fresh()
         return self._lookup(self._resource_cache_for(prefix), namespace, name)

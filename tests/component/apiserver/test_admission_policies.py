@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 import json
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.running_server import Answer, Launcher, RunningServer
 
 _GROUP = "/apis/admissionregistration.k8s.io/v1"
@@ -648,3 +650,22 @@ def test_creating_policy_requires_read_permission_on_param_kind(policies: Polici
         ' must have "get" permission on all objects of the referenced paramKind '
         "(kind=ConfigMap, apiVersion=v1)"
     )
+
+
+@pytest.mark.parametrize("is_served", [True, False], ids=["served", "unserved"])
+def test_mutation_for_another_version_keeps_fields_that_it_lacks(policies: Policies, is_served: bool) -> None:
+    older = copy.deepcopy(crds.crd_version("v1alpha1", storage=False, served=is_served))
+    del older["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["color"]
+    crd = crds.crd(crds.crd_version(), older)
+    path = f"{crds.create(policies.admin, crd)}/namespaces/{policies.namespace}/crontabs"
+    group = crd["spec"]["group"]
+    rule = {**CONFIG_MAPS, "apiGroups": [group], "apiVersions": ["v1alpha1"], "resources": ["crontabs"]}
+    patch = json_patch(
+        "[JSONPatch{op: 'add', path: '/spec/note', value: object.apiVersion},"
+        " JSONPatch{op: 'add', path: '/spec/unknown', value: 'x'}]"
+    )
+    policies.add("mutating", {"mutations": [patch]}, rule=rule)
+    created = policies.admin.post(path, crds.crontab("a", f"{group}/v1", color="red"))
+    assert created.status == 201, created.body
+    spec = created.json["spec"]
+    assert (spec.get("color"), spec.get("note"), spec.get("unknown")) == ("red", f"{group}/v1alpha1", None)

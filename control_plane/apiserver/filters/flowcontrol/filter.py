@@ -1,6 +1,6 @@
 """The Priority and Fairness filter, which admits, queues or rejects a request with 429.
 
-Long-running requests are exempt, except that watches hold seats until their response starts.
+Long-running requests are exempt, except that watches hold seats until they have sent their initial events.
 
 Source: k8s.io/apiserver/pkg/server/filters/priority-and-fairness.go.
 """
@@ -48,11 +48,18 @@ class InFlightCounts(Mapping[str, int]):
 class PriorityAndFairness:
     """Classifies each request and waits for its seats. ``request_timeout`` is in seconds."""
 
-    def __init__(self, controller: Controller, count: ObjectCounter, *, request_timeout: float) -> None:
+    def __init__(
+        self,
+        controller: Controller,
+        count: ObjectCounter,
+        *,
+        request_timeout: float,
+        size: ObjectCounter | None = None,
+    ) -> None:
         self.controller = controller
         self.watch_counts = WatchCounts()
         self.in_flight_counts = InFlightCounts(controller)
-        self._work_estimator = Estimator(count, self.watch_counts)
+        self._work_estimator = Estimator(count, self.watch_counts, size=size)
         self._max_wait_seconds = request_timeout * MAX_WAIT_FRACTION
 
     async def __call__(self, exchange: Exchange) -> None:
@@ -109,14 +116,25 @@ class PriorityAndFairness:
         raise self._reject_request(flow, reason, queues.clock() - ticket.arrived_at)
 
     def _release_seats_on_watch_start(self, exchange: Exchange, ticket: queueset.Ticket) -> None:
-        """Releases a watch's seats when its response starts or it fails."""
+        """Releases a watch's seats when it has sent its initial events, has none, or fails."""
         held_tickets = [ticket]
 
         def release_seats() -> None:
             if held_tickets:
                 held_tickets.pop().finish()
 
-        exchange.request.call_on_start(release_seats)
+        def on_response_started() -> None:
+            callbacks = exchange.context and exchange.context.after_initial_events
+            if callbacks is None:
+                release_seats()
+                return
+            # A client that does not read must return its seats before the requests behind it time out.
+            seconds = min(self._max_wait_seconds, _MAX_WAIT_SECONDS) / 2
+            timer = asyncio.get_running_loop().call_later(seconds, release_seats)
+            callbacks += (release_seats, timer.cancel)
+            exchange.release.append(timer.cancel)
+
+        exchange.request.call_on_start(on_response_started)
         exchange.release.append(release_seats)
         key = self.watch_counts.watch_key(exchange)
         if key is not None:

@@ -14,6 +14,8 @@ from control_plane.apiserver.filters.exchange import Exchange
 
 MINIMUM_SEATS = 1
 MAXIMUM_SEATS = 10
+BYTES_PER_SEAT = 100_000
+#: Applies if the size of the objects is unknown.
 OBJECTS_PER_SEAT = 100
 WATCHES_PER_SEAT = 10
 #: Seconds that delivering one event to a seat's worth of watchers takes. Upstream says 5 ms; here an event is
@@ -23,7 +25,7 @@ EVENT_SECONDS = 0.0005
 MAX_LEVEL_FRACTION = 0.15
 
 _MUTATING = frozenset(("create", "update", "patch", "delete"))
-#: Returns the object count for a group, version and resource, or None if unknown.
+#: Returns the count or the total bytes of the objects of a group, version and resource, or None if unknown.
 ObjectCounter = Callable[[str, str, str], int | None]
 _MINIMUM_ESTIMATE = (MINIMUM_SEATS, 0, 0.0)
 
@@ -77,10 +79,12 @@ class WatchCounts:
 
 
 class Estimator:
-    """Charges lists by their object count and writes by their watcher count."""
+    """Charges lists by the size of their objects and writes by their watcher count."""
 
-    def __init__(self, count: ObjectCounter, watches: WatchCounts) -> None:
-        self._count_objects = count
+    def __init__(
+        self, count: ObjectCounter, watches: WatchCounts, *, size: ObjectCounter | None = None
+    ) -> None:
+        self._count_objects, self._measure_objects = count, size
         self._watch_counts = watches
 
     def __call__(self, exchange: Exchange, most: int) -> tuple[int, int, float]:
@@ -106,18 +110,24 @@ class Estimator:
 
     def _estimate_list_seats(self, exchange: Exchange, max_seats: int) -> int:
         info, query = exchange.info, exchange.query
-        if info.name:
+        resource = (info.group, info.version, info.resource)
+        object_count = self._count_objects(*resource)
+        if not object_count:
             return MINIMUM_SEATS
-        object_count = self._count_objects(info.group, info.version, info.resource)
-        if object_count is None:
-            return MINIMUM_SEATS
+        total_bytes = self._measure_objects(*resource) if self._measure_objects else None
         limit = query.get("limit") if query else None
-        objects = object_count
-        if limit and not info.label_selector:
+        objects = 1 if info.name else object_count
+        # A selector makes the server examine more objects, but not send more.
+        if limit and (total_bytes or not info.label_selector):
             with contextlib.suppress(ValueError):  # The handler rejects an invalid limit.
                 if (page_size := go_numbers.parse(limit[0])) > 0:
-                    objects = min(object_count, page_size)
-        return max(MINIMUM_SEATS, min(max_seats, -(-objects // OBJECTS_PER_SEAT)))
+                    objects = min(objects, page_size)
+        seats = (
+            objects * total_bytes / object_count / BYTES_PER_SEAT
+            if total_bytes
+            else objects / OBJECTS_PER_SEAT
+        )
+        return max(MINIMUM_SEATS, min(max_seats, math.ceil(seats)))
 
     def _estimate_watch_seats(self, exchange: Exchange, max_seats: int) -> int:
         """A watch that begins with a list costs that list; one that resumes takes one seat."""

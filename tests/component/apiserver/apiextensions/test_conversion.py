@@ -315,3 +315,18 @@ def test_apply_in_a_new_version_keeps_fields_that_the_previous_version_lacks(
         url = f"/apis/{group}/{version}/namespaces/{namespace}/crontabs/a?fieldManager=me"
         applied = admin.request("PATCH", url, crds.crontab("a", f"{group}/{version}", **spec), APPLY).json
     assert (applied["spec"].get("color"), applied["spec"].get("note")) == ("red", None)
+
+
+def test_blank_ca_bundle_selects_the_system_cas(
+    launch: Launcher, launcher: Launcher, webhook: ConversionWebhook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", str(launcher.authority.cafile))
+    admin = launch().admin
+    webhook.bundle = base64.b64encode(b"\n").decode()
+    crd_object = crds.crd(crds.crd_version(), second_version(), conversion=webhook.conversion_spec())
+    crds.create(admin, crd_object)
+    group, path = crd_object["spec"]["group"], "namespaces/default/crontabs"
+    assert admin.post(f"/apis/{group}/v1/{path}", crds.crontab("a", f"{group}/v1")).status == 201
+    converted = admin.get(f"/apis/{group}/v2/{path}/a")
+    assert converted.status == 200, converted.body
+    assert converted.json["spec"]["minute"] == "*"

@@ -74,6 +74,9 @@ class FakeStore:
     def count(self, prefix: str) -> int:
         return len(self.scan(prefix))
 
+    def size(self, prefix: str) -> int:
+        return sum(len(entry.data) for entry in self.scan(prefix))
+
     async def create(
         self,
         prefix: str,

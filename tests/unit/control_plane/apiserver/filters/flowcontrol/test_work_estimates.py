@@ -85,3 +85,25 @@ def test_max_seats_per_request_is_fraction_of_priority_level() -> None:
 @pytest.mark.parametrize("limit", ["²", "9" * 5000, "-1"], ids=["superscript", "huge", "negative"])
 def test_list_with_invalid_limit_is_estimated_as_full_list(limit: str) -> None:
     assert _estimate(_exchange("list", {"limit": [limit]}), 250) == (3, 0, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("exchange", "stored", "object_bytes", "seats"),
+    [
+        pytest.param(_exchange("list"), 0, 0, 1, id="empty"),
+        pytest.param(_exchange("list"), 250, 300, 1, id="many-small-objects"),
+        pytest.param(_exchange("list"), 3, 150_000, 5, id="few-large-objects"),
+        pytest.param(_exchange("list"), 5000, 10_000, 10, id="capped"),
+        pytest.param(_exchange("list", {"limit": ["20"]}, label_selector="a=b"), 5000, 10_000, 2, id="page"),
+        pytest.param(_exchange("list", name="x"), 50, 250_000, 3, id="list-of-one"),
+        pytest.param(_exchange("watch"), 3, 150_000, 5, id="watch-that-lists"),
+        pytest.param(_exchange("watch", {"resourceVersion": ["7"]}), 3, 150_000, 1, id="watch-that-resumes"),
+    ],
+)
+def test_list_takes_a_seat_for_each_100_kb(
+    exchange: Exchange, stored: int, object_bytes: int, seats: int
+) -> None:
+    estimator = work_estimator.Estimator(
+        lambda *_: stored, work_estimator.WatchCounts(), size=lambda *_: stored * object_bytes
+    )
+    assert estimator(exchange, 10) == (seats, 0, 0.0)
