@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help venv up down status plan docs lock format clean lint lint-quick lint-ansible test test-tier2 test-all \
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
-	test-flannel test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
+	test-flannel test-opensearch test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
 	test-cloud fuzz collection bench coverage coverage-report audit release
 
 help:  ## lists these targets
@@ -132,7 +132,7 @@ format: $(STAMP)  ## formats the code
 TIER1 := lint test-unit test-sqlite test-single-node
 TIER2 := test-system test-parity-replay test-chaos-loopback test-roles test-ha
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
-	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-chaos
+	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-chaos test-opensearch
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -216,6 +216,14 @@ UPSTREAM_BIN ?= .cache/upstream/bin
 
 test-upstream: $(STAMP) $(APT_STAMP) $(CLIENTS) $(UPSTREAM_BIN)/kubelet  ## upstream's binaries next to ours, and the adoption of kubeadm clusters
 	$(BIN)/pytest -q -rP tests/upstream
+
+OPENSEARCH ?= .cache/opensearch/bin/opensearch
+.cache/opensearch/bin/opensearch:
+	@command -v micromamba >/dev/null || { echo "install micromamba, or set OPENSEARCH to OpenSearch's bin/opensearch"; exit 1; }
+	micromamba create -q -y -p $(CURDIR)/.cache/opensearch -c conda-forge opensearch=3.5.0
+
+test-opensearch: $(STAMP) $(OPENSEARCH)  ## the log shipper against a real OpenSearch; needs micromamba or OPENSEARCH=.../bin/opensearch
+	OPENSEARCH=$(OPENSEARCH) $(BIN)/pytest -q tests/opensearch
 
 test-parity: $(STAMP) $(APT_STAMP) $(UPSTREAM_BIN)/kubelet  ## the same scenarios on upstream's binaries and ours; RECORD=1 records, PARITY=kubelet selects an area
 	PARITY_RECORD=$(RECORD) $(BIN)/pytest -q -rP tests/parity/$(PARITY) -m tier3

@@ -27,7 +27,7 @@ jobs:
           - suites: test-aarch64
             packages: qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
-          - suites: test-parity
+          - suites: test-parity test-opensearch
           - suites: test-chaos
     runs-on: ubuntu-24.04
     timeout-minutes: 300

@@ -19,6 +19,30 @@ LogPosition = tuple[int, int]
 """The number of a file, and an offset in it."""
 
 
+def character_boundary(data: bytes, end: int) -> int:
+    """Returns ``end``, or the start of the UTF-8 character that a cut at ``end`` would break."""
+    for start in range(end - 1, max(end - 4, -1), -1):
+        if data[start] >= 0xC0:
+            length = 2 + (data[start] >= 0xE0) + (data[start] >= 0xF0)
+            return start if start + length > end else end
+    return end
+
+
+def split(record: records.Record) -> list[records.Record]:
+    """Cuts a record between characters into pieces of at most ``MAX_LINE_BYTES``."""
+    if len(record.text) <= MAX_LINE_BYTES // 4:
+        return [record]
+    data, start = record.text.encode(), 0
+    pieces: list[records.Record] = []
+    while start < len(data):
+        end = character_boundary(data, min(start + MAX_LINE_BYTES, len(data)))
+        # Backends would discard pieces with the same key, or with the same time and text.
+        key = f"{record.key}+{len(pieces)}" if pieces else record.key
+        pieces.append(record._replace(time=record.time + len(pieces), text=data[start:end].decode(), key=key))
+        start = end
+    return pieces
+
+
 class Line(NamedTuple):
     """A complete line. ``begin`` is the position of its first part."""
 
@@ -76,8 +100,15 @@ class CriLines:
             partial_line = _Parts(timestamp_ns, place, [], 0)
         partial_line.parts.append(content)
         parts = partial_line._replace(size=partial_line.size + len(content))
-        if not is_partial or parts.size >= MAX_LINE_BYTES:
+        if not is_partial:
             return Line(parts.time, name, b"".join(parts.parts), parts.begin)
+        # A line's position identifies it, so the rest of a character cannot start where the line did.
+        if parts.size >= MAX_LINE_BYTES and parts.begin != place:
+            data = b"".join(parts.parts)
+            end = character_boundary(data, len(data))
+            if end < len(data):
+                self._partial_lines[name] = _Parts(timestamp_ns, place, [data[end:]], len(data) - end)
+            return Line(parts.time, name, data[:end], parts.begin)
         self._partial_lines[name] = parts
         return None
 

@@ -16,7 +16,7 @@ from prometheus_client import Counter, Gauge
 from control_plane.lib.backoff import exponential_delays
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.log_shipper import journal, records, spool
+from control_plane.node.log_shipper import journal, lines, records, spool
 from control_plane.node.log_shipper.backends import interface
 
 log = logging.getLogger(__name__)
@@ -114,8 +114,10 @@ class Shipper:
         """Sends one batch and returns whether the log files or the journal have a backlog."""
         batch = self._spool.read_batch()
         journal_records, cursor = self._journal.read_batch(spool.BATCH) if self._journal else ([], "")
-        if lines := [*batch.records, *journal_records]:
-            await self._deliver_with_retries(lines)
+        if pieces := [
+            piece for record in (*batch.records, *journal_records) for piece in lines.split(record)
+        ]:
+            await self._deliver_with_retries(pieces)
         self._spool.commit(batch.marks)
         if self._journal and journal_records:
             self._journal.cursor = cursor
@@ -135,9 +137,9 @@ class Shipper:
             self._saved_positions = positions
         self._saved_at = self._clock.monotonic()
 
-    async def _deliver_with_retries(self, lines: list[records.Record]) -> None:
+    async def _deliver_with_retries(self, pieces: list[records.Record]) -> None:
         """Retries until the backend has accepted or permanently rejected the lines."""
-        parts: list[Sequence[records.Record]] = [lines]
+        parts: list[Sequence[records.Record]] = [pieces]
         delays = exponential_delays(_FIRST_PAUSE, _MAX_PAUSE)
         while parts:
             batch = parts[0]

@@ -188,7 +188,8 @@ class Stream:
             end = data.rfind(b"\n") + 1
             is_finished = self._is_file_finished(file, status, now)
             if not end and data and (is_finished or len(data) >= _MAX_RAW_LINE_BYTES):
-                end = len(data)
+                is_cut = len(data) >= _MAX_RAW_LINE_BYTES
+                end = lines.character_boundary(data, len(data)) if is_cut else len(data)
             if not end:
                 if not is_finished:
                     break

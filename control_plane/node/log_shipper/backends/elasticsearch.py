@@ -6,6 +6,7 @@ Source: Elasticsearch's REST API, ``POST /<index>/_bulk``; the Elastic Common Sc
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -15,8 +16,14 @@ from control_plane.node.log_shipper import records
 from control_plane.node.log_shipper.backends import interface, web
 
 _CONFLICT: Final = 409
-#: Besides server errors: missing privileges, a read-only or missing index, and overload.
-_RETRYABLE_STATUSES: Final = (401, 403, 404, 408, 429)
+_PARSING_ERRORS: Final = ("mapper_parsing_exception", "document_parsing_exception")
+_IMMENSE_TERM: Final = "Document contains at least one immense term"
+_JSON_PARSER: Final = "com.fasterxml.jackson.core."
+_JSON_ERRORS: Final = ("json_parse_exception", "json_e_o_f_exception", "x_content_parse_exception")
+#: Mapping errors name the field. Only these fields have values that depend on the line.
+_ERROR_IN_LINE: Final = re.compile(
+    r"failed to parse(?:$| field \[(?:message|@timestamp|kubernetes\.labels)[].])"
+)
 
 
 class _Item(msgspec.Struct):
@@ -24,10 +31,23 @@ class _Item(msgspec.Struct):
     error: Any = None
 
     @property
-    def is_retryable(self) -> bool:
-        """Whether the cause is the index or the cluster, and not this line."""
-        is_index_closed = isinstance(self.error, dict) and self.error.get("type") == "index_closed_exception"
-        return is_index_closed or self.status >= 500 or self.status in _RETRYABLE_STATUSES
+    def is_stored(self) -> bool:
+        return self.status < 300 or self.status == _CONFLICT
+
+    def is_blamed_on(self, text: str) -> bool:
+        """Whether the error is caused by this line's text, and not by the index or the cluster."""
+        error = self.error if isinstance(self.error, dict) else {}
+        reason, cause = str(error.get("reason")), error.get("caused_by")
+        if isinstance(cause, dict) and str(cause.get("reason")).startswith("Limit of "):
+            return False
+        if error.get("type") in _PARSING_ERRORS:
+            return bool(_ERROR_IN_LINE.search(reason))
+        # The processors of an ingest pipeline quote the text that they cannot parse, except that for JSON.
+        return (
+            reason.startswith((_IMMENSE_TERM, _JSON_PARSER, f"unable to convert [{text}]"))
+            or reason.endswith((f"field value: [{text}]", f"against source: {text}"))
+            or error.get("type") in _JSON_ERRORS
+        )
 
 
 class _BulkResponse(msgspec.Struct):
@@ -43,7 +63,8 @@ class Elasticsearch:
         self._index_name = settings.index
         self._static_labels = dict(settings.labels)
         self._node_name = node
-        self._indexed_keys: set[str] = set()
+        #: The final results for the lines of a batch that is still being retried, by key.
+        self._results: dict[str, _Item] = {}
 
     def build_document(self, record: records.Record) -> dict[str, Any]:
         """Builds a line's document. Dots in label names are replaced, as they would create nested objects."""
@@ -74,7 +95,17 @@ class Elasticsearch:
 
         Raises: the errors of ``interface.Backend``.
         """
-        pending_records = [record for record in batch if record.key not in self._indexed_keys]
+        if pending_records := [record for record in batch if record.key not in self._results]:
+            await self._index(pending_records)
+        results = [self._results[record.key] for record in batch]
+        for record in batch:
+            self._results.pop(record.key, None)
+        if rejected_items := [result for result in results if not result.is_stored]:
+            raise interface.Rejected(
+                len(rejected_items), web.response_excerpt(msgspec.json.encode(rejected_items[0].error))
+            )
+
+    async def _index(self, pending_records: Sequence[records.Record]) -> None:
         parts: list[bytes] = []
         for record in pending_records:
             name = hashlib.blake2b(f"{self._node_name}/{record.key}".encode(), digest_size=15).hexdigest()
@@ -89,11 +120,11 @@ class Elasticsearch:
             f"/{self._index_name}/_bulk", "application/x-ndjson", b"".join(parts)
         )
         if status >= 400:
-            raise interface.Rejected(len(pending_records), web.response_excerpt(response))
+            raise web.unavailable(status, response)
         self._check_bulk_response(pending_records, response)
 
     def _check_bulk_response(self, sent_records: Sequence[records.Record], response: bytes) -> None:
-        """Checks a bulk response, and remembers the accepted lines until the batch is complete."""
+        """Checks a bulk response, and remembers the final results until the batch is complete."""
         try:
             bulk_response = msgspec.json.decode(response, type=_BulkResponse)
         except msgspec.DecodeError as error:
@@ -101,15 +132,12 @@ class Elasticsearch:
                 f"its response is not a bulk response: {web.response_excerpt(response)}"
             ) from error
         results = [next(iter(item.values())) for item in bulk_response.items]
-        rejected_items: list[_Item] = []
         to_retry: list[_Item] = []
         for record, result in zip(sent_records, results, strict=False):
-            if result.is_retryable:
+            if not result.is_stored and not result.is_blamed_on(record.text):
                 to_retry.append(result)
-                continue
-            self._indexed_keys.add(record.key)
-            if result.status >= 400 and result.status != _CONFLICT:
-                rejected_items.append(result)
+            else:
+                self._results[record.key] = result
         if to_retry or len(results) < len(sent_records):
             reason = (
                 web.response_excerpt(msgspec.json.encode(to_retry[0].error))
@@ -118,11 +146,6 @@ class Elasticsearch:
             )
             raise interface.Unavailable(
                 f"{len(to_retry)} of {len(sent_records)} lines must be retried: {reason}"
-            )
-        self._indexed_keys.clear()
-        if rejected_items:
-            raise interface.Rejected(
-                len(rejected_items), web.response_excerpt(msgspec.json.encode(rejected_items[0].error))
             )
 
     async def close(self) -> None:

@@ -1,10 +1,12 @@
 """Grafana Loki's push API.
 
-Source: Loki's HTTP API, ``POST /loki/api/v1/push``; label names are Prometheus'.
+Source: Loki's HTTP API, ``POST /loki/api/v1/push``; label names are Prometheus'. The error messages are those
+of Loki's pkg/validation and pkg/ingester.
 """
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Sequence
 from typing import Final
@@ -15,12 +17,29 @@ from control_plane.node.log_shipper import records
 from control_plane.node.log_shipper.backends import interface, web
 
 _INVALID_LABEL_CHARS: Final = re.compile(r"[^a-zA-Z0-9_]")
+_ERROR_IN_LINE: Final = re.compile(
+    rb"has timestamp too (?:old|new)|Max entry size|entry too far behind|entry out of order"
+)
+_ERROR_IN_LABELS: Final = re.compile(rb"label names; limit|has label (?:name|value) too long")
+_OLDEST_TIME: Final = re.compile(rb"too old: [^,]{1,40}, oldest acceptable timestamp is: ([\w:.+-]{20,40})")
+_MAX_LINE_SIZE: Final = re.compile(rb"Max entry size '(\d{1,12})'")
 
 
 def sanitize_label_name(name: str) -> str:
     """Sanitizes a label name: ``app.kubernetes.io/name`` becomes ``app_kubernetes_io_name``."""
     sanitized_name = _INVALID_LABEL_CHARS.sub("_", name)
     return f"_{sanitized_name}" if sanitized_name[:1].isdigit() else sanitized_name
+
+
+def _within_stated_limits(batch: Sequence[records.Record], response: bytes) -> Sequence[records.Record]:
+    """Returns the lines that are neither older nor longer than an error response allows."""
+    if match := _OLDEST_TIME.search(response):
+        with contextlib.suppress(ValueError, IndexError):
+            oldest = records.parse_rfc3339_nanos(match[1].decode())
+            batch = [record for record in batch if record.time >= oldest]
+    if match := _MAX_LINE_SIZE.search(response):
+        batch = [record for record in batch if len(record.text.encode()) <= int(match[1])]
+    return batch
 
 
 class Loki:
@@ -55,11 +74,30 @@ class Loki:
 
         Raises: the errors of ``interface.Backend``.
         """
-        status, response = await self._http_client.post(
-            "/loki/api/v1/push", "application/json", self.encode_batch(batch)
-        )
-        if status >= 400:
-            raise interface.Rejected(1, web.response_excerpt(response))
+        rejected_count, reason = 0, ""
+        parts = [batch]
+        # A response does not list all rejected lines, so halves are sent until each one is found.
+        # Loki discards the lines that it already has.
+        while parts:
+            part = parts.pop()
+            status, response = await self._http_client.post(
+                "/loki/api/v1/push", "application/json", self.encode_batch(part)
+            )
+            if status < 400:
+                continue
+            # Other labels than a pod's come from the settings, which the administrator can fix.
+            has_pod_labels = any(record.source.labels for record in part)
+            if not _ERROR_IN_LINE.search(response) and not (
+                has_pod_labels and _ERROR_IN_LABELS.search(response)
+            ):
+                raise web.unavailable(status, response)
+            reason = web.response_excerpt(response)
+            remaining = _within_stated_limits(part, response) if len(part) > 1 else []
+            rejected_count += len(part) - len(remaining)
+            middle = len(part) // 2 if len(remaining) == len(part) else 0
+            parts += filter(None, (remaining[middle:], remaining[:middle]))
+        if rejected_count:
+            raise interface.Rejected(rejected_count, reason)
 
     async def close(self) -> None:
         await self._http_client.close()

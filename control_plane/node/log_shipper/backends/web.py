@@ -15,6 +15,8 @@ from control_plane.node.log_shipper.backends import interface
 
 _TIMEOUT: Final = 30.0
 _MAX_SHOWN_BYTES: Final = 300
+_SMALL_BODY_BYTES: Final = 1024
+"""A backend that finds such a request too large is misconfigured."""
 _MAX_RESPONSE_BYTES: Final = 32 << 20
 
 
@@ -38,7 +40,7 @@ class HttpClient:
             self._headers.append(("X-Scope-OrgID", settings.tenant))
 
     async def post(self, path: str, kind: str, body: bytes) -> tuple[int, bytes]:
-        """Posts a body and returns the status and response, which may be a permanent rejection.
+        """Posts a body and returns the status and response, which may reject some lines.
 
         Raises: interface.Unavailable, interface.TooLarge.
         """
@@ -59,16 +61,23 @@ class HttpClient:
             raise interface.Unavailable(f"no response within {_TIMEOUT:.0f} s") from error
         except OSError as error:
             raise interface.Unavailable(str(error) or type(error).__name__) from error
+        if status == 413 and len(body) < _SMALL_BODY_BYTES:
+            raise unavailable(status, response)
         if status == 413:
             raise interface.TooLarge
         # Retry proxy and credential errors, which can be fixed and are not caused by the lines.
         if status >= 500 or status in (401, 403, 404, 405, 407, 408, 425, 429) or 300 <= status < 400:
             seconds = float(retry_after) if retry_after.isascii() and retry_after.isdigit() else 0.0
-            raise interface.Unavailable(f"it responded with {status}: {response_excerpt(response)}", seconds)
+            raise unavailable(status, response, seconds)
         return status, bytes(response)
 
     async def close(self) -> None:
         self._pool.close()
+
+
+def unavailable(status: int, response: bytes | bytearray, after: float = 0.0) -> interface.Unavailable:
+    """Returns the error for a response that blames no line."""
+    return interface.Unavailable(f"it responded with {status}: {response_excerpt(response)}", after)
 
 
 def response_excerpt(response: bytes | bytearray) -> str:

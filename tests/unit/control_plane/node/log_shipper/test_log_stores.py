@@ -14,7 +14,7 @@ import uvloop
 
 from control_plane.component_base import serving
 from control_plane.lib.clock import FakeClock, RealClock
-from control_plane.node.log_shipper import journal, records, shipping, spool
+from control_plane.node.log_shipper import journal, lines, records, shipping, spool
 from control_plane.node.log_shipper.backends import elasticsearch, interface, loki, syslog
 from tests import log_stores
 from tests.waiting import eventually
@@ -140,6 +140,9 @@ async def test_loki_gets_streams_with_sanitized_labels() -> None:
         (403, "security_exception"),
         (404, "index_not_found_exception"),
         (400, "index_closed_exception"),
+        (400, "validation_exception"),
+        (400, "illegal_argument_exception"),
+        (400, "invalid_index_name_exception"),
         (507, "circuit_breaking_exception"),
     ],
 )
@@ -210,6 +213,8 @@ async def test_syslog_messages_follow_rfc_5424() -> None:
         pytest.param((429, b"ingestion rate limit exceeded"), id="busy"),
         pytest.param((503, b"empty ring"), id="starting"),
         pytest.param((401, b"no org id"), id="login"),
+        pytest.param((400, b"The plain HTTP request was sent to HTTPS port"), id="bad-request"),
+        pytest.param((413, b"413 Request Entity Too Large"), id="everything-too-large"),
     ],
 )
 async def test_log_lines_are_retried_with_backoff_while_backend_fails(
@@ -324,3 +329,60 @@ async def test_log_shipper_success_time_advances_only_when_line_is_accepted(
                 [log_record(text, number) for number, text in enumerate(texts)]
             )
     assert bool(times) == succeeds
+
+
+@pytest.mark.parametrize("old_count", [1, 30, 100])
+async def test_loki_rejections_are_counted_exactly(old_count: int) -> None:
+    with contextlib.closing(log_stores.Loki()) as server:
+        server.oldest = TIME + old_count
+        backend = loki.Loki(settings("loki", server.port), "w1")
+        with pytest.raises(interface.Rejected) as raised:
+            await backend.send([log_record(str(number), number) for number in range(100)])
+        await backend.close()
+    assert (raised.value.line_count, len(server.texts)) == (old_count, 100 - old_count)
+
+
+async def test_backlog_that_loki_finds_too_old_costs_one_request() -> None:
+    response = b"has timestamp too old: x, oldest acceptable timestamp is: 2030-01-01T00:00:00Z"
+    with contextlib.closing(log_stores.Loki()) as server:
+        server.fault = lambda: (400, response)
+        backend = loki.Loki(settings("loki", server.port), "w1")
+        with pytest.raises(interface.Rejected) as raised:
+            await backend.send([log_record(str(number), number) for number in range(100)])
+        await backend.close()
+    assert (raised.value.line_count, len(server.requests)) == (100, 1)
+
+
+async def test_elasticsearch_rejection_is_counted_although_other_lines_are_retried() -> None:
+    batch = [log_record("throttled"), log_record("unfit", 1)]
+    with contextlib.closing(log_stores.Elasticsearch()) as server:
+        server.full = 1
+        backend = elasticsearch.Elasticsearch(settings("elasticsearch", server.port), "w1")
+        with pytest.raises(interface.Unavailable):
+            await backend.send(batch)
+        with pytest.raises(interface.Rejected) as raised:
+            await backend.send(batch)
+        await backend.close()
+    assert (raised.value.line_count, server.texts) == (1, ["throttled"])
+
+
+@pytest.mark.parametrize("character", ["\xe9", "\u20ac", "\U0001f600"], ids=["2-bytes", "3-bytes", "4-bytes"])
+@pytest.mark.parametrize("part_size", [16384, 300_000, 1 << 20])
+async def test_long_lines_are_cut_between_characters(tmp_path, clock, character, part_size):
+    text = "x" + character * (700_000 // len(character.encode()))
+    data = text.encode()
+    log = tmp_path / "pods/default_web-1_0/app/0.log"
+    log.parent.mkdir(parents=True)
+    with log.open("wb") as file:
+        for start in range(0, len(data), part_size):
+            tag = b"P" if start + part_size < len(data) else b"F"
+            file.write(
+                b"2026-12-21T08:00:00.%09dZ stdout %s %s\n" % (start, tag, data[start : start + part_size])
+            )
+    with contextlib.closing(log_stores.Elasticsearch()) as server:
+        backend = elasticsearch.Elasticsearch(settings("elasticsearch", server.port), "w1")
+        async with run_shipper(backend, tmp_path, clock) as sender:
+            for _ in range(10):
+                await sender.ship_batch()
+    is_complete = "".join(server.texts) == text
+    assert is_complete and max(len(piece.encode()) for piece in server.texts) <= lines.MAX_LINE_BYTES
