@@ -114,6 +114,7 @@ haproxy_servers: >-
 
 keepalived_virtual_address: "{{ kubeforge_api_vip }}"
 keepalived_prefix: "{{ 128 if ':' in kubeforge_api_vip else 32 }}"
+keepalived_port: "{{ kubeforge_api_port }}"
 keepalived_address: "{{ kubeforge_address }}"
 keepalived_machines: "{{ groups.load_balancer | map('extract', hostvars, 'kubeforge_address') | list }}"
 keepalived_interface: "{{ kubeforge_api_vip_interface | default('') }}"

@@ -4,3 +4,4 @@ keepalived_interface: ""
 keepalived_router_id: 51
 keepalived_prefix: 32
 keepalived_advert_interval: 0.3
+keepalived_port: 6443

@@ -6,6 +6,9 @@ firewall has cut it off, because IP filters do not affect ARP. They do not affec
 either, so such a machine first asks on the link who holds the address, and yields to a higher priority.
 A machine that cannot serve lowers its priority. It never gives up an address that nobody else has taken.
 
+A holder cannot see that its own port is blocked or its link congested. So the other load balancers connect to
+the API's virtual IP as clients do, and broadcast their verdicts.
+
 keepalived runs this program as its `vrrp_notify_fifo_script`, and reads the results from track files. It
 needs only the standard library, because load balancers have no KubeForge services.
 
@@ -14,6 +17,7 @@ Usage: address_guard.py CONFIGURATION FIFO
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import csv
 import ipaddress
@@ -37,10 +41,15 @@ MAGIC = b"KubeForge VIP 1\0"
 CLAIM = struct.Struct("!16s16s?B")
 """A virtual IP, the sender's address, whether it holds the virtual IP, and its priority."""
 CLAIMS_PER_FRAME = 32
+VERDICT_MAGIC = b"KubeForge VIP 2\0"
+VERDICT = struct.Struct("!16s16s?")
+"""A virtual IP, the sender's address, and whether the sender could connect to it."""
 BROADCAST = b"\xff" * 6
 VRRP = 112
 PENALTY = -75
 """Ranks a machine below the seven after it. It is no multiple of their distance, so there are no ties."""
+DEMOTION = -33
+"""Ranks a machine below the three after it, but above those with the penalty."""
 # In seconds:
 TICK = 0.1
 CLAIM_LIFETIME = 0.6
@@ -52,6 +61,16 @@ UNREADY_TOLERANCE = 5.0
 RECOVERY = 3.0
 """After a failure of all machines, the holder gets this head start, so that the address stays with it."""
 ECHO_LIFETIME = 1.7
+PROBE_INTERVAL = 0.25
+SLOW_ROUND_TRIP = 0.1
+VERDICT_LIFETIME = 1.0
+PROBATION = 5.0
+HANDOVER = 1.5
+"""A rejected holder yields for this long, which moves the address sooner than a lower priority does."""
+VERDICT_GRACE = 1.5
+"""A new holder ignores verdicts for this long, because they may be about the previous one."""
+COMPLAINT_PERIOD = 10.0
+"""Complaints end this long after the last success, or a rule on all machines would move the IP forever."""
 
 
 def pack_ip_address(address: str) -> bytes:
@@ -81,6 +100,7 @@ class HaproxyCheck:
     def __init__(self, path: str) -> None:
         self._stats_socket_path = path
         self._ready_at = time.monotonic()
+        self.servers: list[tuple[str, int]] = []
 
     def problem(self) -> str:
         time.sleep(0.25)
@@ -92,6 +112,8 @@ class HaproxyCheck:
         rows = list(csv.DictReader(text.removeprefix("# ").splitlines()))
         if any(row["pxname"] == "readyz" and row["status"].startswith("UP") for row in rows):
             self._ready_at = time.monotonic()
+        endpoints = (row["addr"].rpartition(":") for row in rows if row["pxname"] == "kube-apiserver")
+        self.servers = [(host.strip("[]"), int(port)) for host, _, port in endpoints if port]
         # The last check's result shows a failure earlier than the server's state.
         results = [row["check_status"] for row in rows if row["pxname"] == "kube-apiserver"]
         reachable_count = sum(result.endswith(("OK", "INI")) for result in results)
@@ -131,6 +153,87 @@ class EchoCheck:
         )
         is_cut_off = bool(ping_targets) and 2 * reachable_count <= len(ping_targets)
         return f"only {reachable_count} of {len(ping_targets)} nodes respond to ping" if is_cut_off else ""
+
+
+def connect_quickly(endpoints: list[tuple[str, int]]) -> set[tuple[str, int]]:
+    """Return the endpoints that accept a connection without delay. This takes `PROBE_INTERVAL`."""
+    with contextlib.ExitStack() as stack:
+        sockets = {}
+        for endpoint in endpoints:
+            family = socket.AF_INET6 if ":" in endpoint[0] else socket.AF_INET
+            sockets[endpoint] = sock = stack.enter_context(socket.socket(family))
+            sock.setblocking(False)
+            sock.connect_ex(endpoint)
+        time.sleep(PROBE_INTERVAL)
+        quick_endpoints = set()
+        for endpoint, sock in sockets.items():
+            # The kernel's measurement does not depend on how busy this process is. Source: linux/tcp.h.
+            state, round_trip = struct.unpack(
+                "B67xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 72)
+            )
+            if state in (1, 8) and round_trip < SLOW_ROUND_TRIP * 1e6:  # ESTABLISHED or CLOSE_WAIT
+                quick_endpoints.add(endpoint)
+    return quick_endpoints
+
+
+class HolderCheck:
+    """Judges the holder of the API's virtual IP from another machine, and counts such verdicts on the holder.
+
+    A rejected holder is demoted, so that it does not take the address back from a healthy machine. That ends
+    when it has to hold the address again, or when a fault that it could see itself is over.
+    """
+
+    def __init__(self) -> None:
+        self._failures: collections.deque[bool] = collections.deque(maxlen=4)
+        self._succeeded_at = self._not_held_at = -math.inf
+        self._verdicts: dict[bytes, tuple[float, bool]] = {}
+        self._failed_at = self.demoted_at = -math.inf
+        self.is_rejected = self.is_demoted = self._can_see_fault = False
+
+    def receive_verdict(self, sender: bytes, is_reachable: bool, now: float) -> None:
+        self._verdicts = {**self._verdicts, sender: (now, is_reachable)}  # Another thread reads it.
+
+    def probe(self, instance: Instance, port: int, servers: list[tuple[str, int]]) -> bool | None:
+        """Return whether the virtual IP works, or None if this machine may be at fault itself."""
+        self.is_rejected, self._not_held_at = False, time.monotonic()
+        virtual_ip, peers = (instance.address, port), instance.peers
+        references = {server for server in servers if server[0] != instance.own}
+        # With one peer there is no second opinion, so the holder's own address must fail too.
+        holder = {(peers[0], port)} if len(peers) == 1 else set()
+        is_suspect = bool(self._failures) and self._failures[-1]
+        reached = connect_quickly([virtual_ip, *(references | holder if is_suspect else ())])
+        self._failures.append(virtual_ip not in reached)
+        if virtual_ip in reached:
+            self._succeeded_at = time.monotonic()
+            if self._can_see_fault and self._succeeded_at > self._failed_at + PROBATION:
+                self.is_demoted = False
+            return True
+        self._failed_at = time.monotonic()
+        is_certain = sum(self._failures) >= 3 and reached & references and not reached & holder
+        return False if is_certain and time.monotonic() < self._succeeded_at + COMPLAINT_PERIOD else None
+
+    def count_verdicts(self, instance: Instance, servers: list[tuple[str, int]]) -> None:
+        """Decide on the holder whether the others reject it. One of several peers cannot do that alone."""
+        time.sleep(TICK)
+        self._failures.clear()
+        self._succeeded_at, now = -math.inf, time.monotonic()
+        since = max(now - VERDICT_LIFETIME, self._not_held_at + VERDICT_GRACE)
+        verdicts = [
+            is_reachable for received_at, is_reachable in self._verdicts.values() if received_at > since
+        ]
+        complaints = verdicts.count(False)
+        self.is_rejected = complaints >= max(1, min(2, len(instance.peers))) and complaints > verdicts.count(
+            True
+        )
+        if self.is_rejected:
+            self._failed_at = now
+            if not self.is_demoted:
+                self.is_demoted, self.demoted_at = True, now
+                self._can_see_fault = not connect_quickly(
+                    [server for server in servers if server[0] != instance.own]
+                )
+        elif now > self._failed_at + PROBATION:
+            self.is_demoted = False
 
 
 class Instance(NamedTuple):
@@ -199,6 +302,7 @@ class Guard:
         self._vips_by_router_id: dict[tuple[bool, int], Address] = {}
         self._mac_by_interface: dict[str, bytes] = {}
         self._echo_check = EchoCheck()
+        self._holder_check = HolderCheck()
         self._fifo_fd = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
         self._link_layer_socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE))
         self._vrrp_sockets = [socket.socket(socket.AF_INET, socket.SOCK_RAW, VRRP)]
@@ -264,6 +368,8 @@ class Guard:
 
     def _check_health(self) -> None:
         check = HaproxyCheck(self._settings["haproxy"]) if "haproxy" in self._settings else self._echo_check
+        if isinstance(check, HaproxyCheck):
+            threading.Thread(target=self._check_holder, args=(check,), daemon=True).start()
         failed_at, reported_problem = -math.inf, ""
         while True:
             try:
@@ -271,6 +377,8 @@ class Guard:
             except Exception as error:  # also a truncated response; this thread must not end
                 problem = f"the health check fails: {error!r}"
                 time.sleep(TICK)
+            if not problem and self._holder_check.is_rejected:
+                problem = "the other load balancers cannot use the virtual IP"
             if problem:
                 failed_at = time.monotonic()
             elif any(address.is_held for address in self._virtual_ips.values()):
@@ -278,8 +386,27 @@ class Guard:
             if problem != reported_problem:
                 log(f"lowering the priority: {problem}" if problem else "this machine can serve again")
                 reported_problem = problem
-            penalty = PENALTY if time.monotonic() < failed_at + RECOVERY else 0
+            demotion = DEMOTION if self._holder_check.is_demoted else 0
+            penalty = PENALTY if time.monotonic() < failed_at + RECOVERY else demotion
             write_number(self._settings["penalty_file"], penalty)
+
+    def _check_holder(self, haproxy: HaproxyCheck) -> None:
+        check = self._holder_check
+        while True:
+            ((key, address),) = self._virtual_ips.items()
+            if not (port := self._settings.get("port")):
+                time.sleep(PROBE_INTERVAL)
+                continue
+            try:
+                if address.is_held:
+                    check.count_verdicts(address.instance, haproxy.servers)
+                elif (verdict := check.probe(address.instance, port, haproxy.servers)) is not None:
+                    frame = VERDICT_MAGIC + VERDICT.pack(key, pack_ip_address(address.instance.own), verdict)
+                    self._link_layer_socket.sendto(
+                        frame, (address.instance.interface, ETHERTYPE, 0, 0, BROADCAST)
+                    )
+            except OSError:  # such as an interface that is down; without verdicts, the holder stays
+                time.sleep(PROBE_INTERVAL)
 
     def _receive_packets(self, now: float) -> None:
         for vrrp in self._vrrp_sockets:
@@ -290,6 +417,11 @@ class Guard:
                 if address and pack_ip_address(sender[0]) in address.peers:
                     address.advertised_at = now
         for data, sender in _read_pending_packets(self._link_layer_socket):
+            if data.startswith(VERDICT_MAGIC) and len(data) >= len(VERDICT_MAGIC) + VERDICT.size:
+                key, peer, is_reachable = VERDICT.unpack_from(data, len(VERDICT_MAGIC))
+                address = self._virtual_ips.get(key)
+                if address and peer in address.peers and address.instance.interface == sender[0]:
+                    self._holder_check.receive_verdict(peer, is_reachable, now)
             claims = data[len(MAGIC) :] if data.startswith(MAGIC) else b""
             for key, *claim in CLAIM.iter_unpack(claims[: len(claims) - len(claims) % CLAIM.size]):
                 address = self._virtual_ips.get(key)
@@ -304,6 +436,7 @@ class Guard:
             # keepalived takes over after three missed advertisements, so there is time to ask.
             is_silent = now - address.advertised_at > 1.3 * self._settings["advert_interval"]
             should_yield = (is_silent or address.is_held) and now - address.outranked_at < CLAIM_LIFETIME
+            should_yield |= now < self._holder_check.demoted_at + HANDOVER
             if should_yield != address.is_yielding:
                 log(
                     f"{instance.address}: "

@@ -37,3 +37,7 @@ argument_specs:
         description: The number of seconds between advertisements. The virtual IP moves after three are missed.
         type: float
         default: 0.3
+      keepalived_port:
+        description: HAProxy's port, to which the other machines connect to check the holder of the virtual IP.
+        type: int
+        default: 6443
