@@ -155,6 +155,7 @@ class _EventSender:
             except errors.StatusError as error:
                 if isinstance(error, storage_watch.WatcherTooSlow):
                     self._watch_counters.count_terminated_watch()
+                self._is_following = False
                 await self._output.send([self._event_renderer.error_frame(error.status)])
                 return
             except WatchEnded:
@@ -171,7 +172,9 @@ class _EventSender:
                 frames = self._event_frames(events, matches)
                 sent_count = len(frames)
                 if frames:
+                    self._is_following = False  # The output may wait before it accepts the frames.
                     await self._output.send(frames)
+                    self._is_following = True
                 del frames
             del events  # The next event may be an hour away.
             if sent_count:
