@@ -159,11 +159,11 @@ def _file_declarations(files: Mapping[str, bytes]) -> Iterator[str]:
     HAProxy looks for a file among all the files and conditions that it has read before it.
     """
     for name, content in files.items():
-        if name.startswith(("data-", "pattern-")):
-            is_map = name.startswith("data-") and re.search(rb" \\[0-9]\n\Z", content[-4:])
-            yield (
-                f"    acl files path,map_str({name}) -m found" if is_map else f"    acl files path -f {name}"
-            )
+        is_capture = name.startswith("data-") and re.fullmatch(rb" \\[0-9]\n", content[-4:])
+        if is_capture or re.fullmatch(r"gateway-[0-9]+-[a-z]+\.map", name):
+            yield f"    acl files path,map_str({name}) -m found"
+        elif name.startswith(("data-", "pattern-")):
+            yield f"    acl files path -f {name}"
 
 
 def _regex_sites(plan: Plan) -> list[Site]:
