@@ -7,6 +7,7 @@ Source: k8s.io/kubernetes/pkg/controller/endpointslicemirroring.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
@@ -30,7 +31,11 @@ from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
 from control_plane.controller_manager.service import pod_endpoints
-from control_plane.controller_manager.service.subsets import repack_subsets
+from control_plane.controller_manager.service.subsets import (
+    addresses_with_readiness,
+    repack_subsets,
+    repacked_size,
+)
 
 CONTROLLER_NAME: Final = "endpointslicemirroring-controller.k8s.io"
 SKIP: Final = "endpointslice.kubernetes.io/skip-mirror"
@@ -39,6 +44,9 @@ _NOT_COPIED: Final = frozenset(
     (pod_endpoints.TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration")
 )
 _MAX_ENDPOINTS: Final = 1000
+#: What one Endpoints object may become. Each slice repeats its labels and annotations.
+MIRRORED_SLICES: Final = 200
+MIRRORED_ADDRESSES: Final = 50_000
 _KIND: Final = GroupVersionKind("", "v1", "Endpoints")
 
 
@@ -72,7 +80,7 @@ def build_mirrored_slices(
             {"name": "", "protocol": "TCP", **port} for port in subset.get("ports") or ()
         ]
         families: dict[str, list[v1.Endpoint]] = {}
-        for address, is_ready in _addresses_with_readiness(subset)[:max_endpoints]:
+        for address, is_ready in addresses_with_readiness(subset)[:max_endpoints]:
             endpoint = _address_to_endpoint(address, is_ready)
             families.setdefault("IPv6" if ":" in endpoint["addresses"][0] else "IPv4", []).append(endpoint)
         slices += [
@@ -87,12 +95,6 @@ def build_mirrored_slices(
             for family, members in families.items()
         ]
     return slices
-
-
-def _addresses_with_readiness(subset: v1.EndpointSubset) -> list[tuple[v1.EndpointAddress, bool]]:
-    """Returns a subset's addresses with their readiness, the ready ones first."""
-    groups = ((subset.get("addresses"), True), (subset.get("notReadyAddresses"), False))
-    return [(address, is_ready) for addresses, is_ready in groups for address in addresses or ()]
 
 
 def _address_to_endpoint(address: v1.EndpointAddress, is_ready: bool) -> v1.Endpoint:
@@ -166,16 +168,15 @@ class EndpointSliceMirroringController:
         if endpoints is not None and should_mirror_endpoints(
             endpoints, self._service_informer.lister.get_by_key(key)
         ):
-            self._report_skipped_addresses(endpoints)
-            slices = build_mirrored_slices(endpoints, self._max_endpoints)
-            slice_shapes = {_family_and_ports(desired_slice) for desired_slice in slices}
+            slices = self._desired_slices(endpoints)
+            reusable = _ReusableSlices(existing_slices, set(map(_family_and_ports, slices)))
             for desired_slice in slices:
-                current_slice = _slice_to_reuse(desired_slice, existing_slices, slice_shapes)
+                current_slice = reusable.take(desired_slice)
                 if current_slice is not None:
-                    existing_slices.remove(current_slice)
                     await self._update_slice(current_slice, desired_slice)
                 elif not is_deleting(endpoints):
                     await self._create_slice(desired_slice)
+            existing_slices = reusable.remaining()
         for item in existing_slices:
             try:
                 await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item))
@@ -183,6 +184,21 @@ class EndpointSliceMirroringController:
                 if not is_not_found(error):
                     raise
         return None
+
+    def _desired_slices(self, endpoints: v1.Endpoints) -> list[v1.EndpointSlice]:
+        """Returns none for an object that is too large, and says so in an Event."""
+        if repacked_size(endpoints.get("subsets") or ()) <= MIRRORED_ADDRESSES:
+            slices = build_mirrored_slices(endpoints, self._max_endpoints)
+            if len(slices) <= MIRRORED_SLICES:
+                self._report_skipped_addresses(endpoints)
+                return slices
+        message = (
+            f"These Endpoints are not mirrored, because they need more than {MIRRORED_SLICES} EndpointSlices "
+            f"or {MIRRORED_ADDRESSES} addresses. Create the EndpointSlices directly."
+        )
+        typed_endpoints = {"apiVersion": "v1", "kind": "Endpoints", **endpoints}
+        self._recorder.event(typed_endpoints, "Warning", "TooManyAddressesToMirror", message)
+        return []
 
     async def _create_slice(self, desired_slice: v1.EndpointSlice) -> None:
         try:
@@ -208,7 +224,7 @@ class EndpointSliceMirroringController:
     def _report_skipped_addresses(self, endpoints: v1.Endpoints) -> None:
         subsets = repack_subsets(endpoints.get("subsets") or ())
         if skipped_count := sum(
-            len(_addresses_with_readiness(subset)[self._max_endpoints :]) for subset in subsets
+            len(addresses_with_readiness(subset)[self._max_endpoints :]) for subset in subsets
         ):
             message = (
                 f"A max of {self._max_endpoints} addresses can be mirrored to EndpointSlices per "
@@ -221,21 +237,25 @@ class EndpointSliceMirroringController:
 _COPIED_METADATA: Final = ("labels", "annotations", "ownerReferences")
 
 
-def _slice_to_reuse(
-    desired_slice: v1.EndpointSlice,
-    existing_slices: list[v1.EndpointSlice],
-    slice_shapes: set[tuple[object, ...]],
-) -> v1.EndpointSlice | None:
-    """Returns the slice with the same ports, or else one of the same IP family that is no longer needed."""
-    matching_slices = [
-        item for item in existing_slices if _family_and_ports(item) == _family_and_ports(desired_slice)
-    ]
-    unused_slices = [
-        item
-        for item in existing_slices
-        if item["addressType"] == desired_slice["addressType"] and _family_and_ports(item) not in slice_shapes
-    ]
-    return next(iter(matching_slices + unused_slices), None)
+class _ReusableSlices:
+    """The existing slices of an Endpoints object. ``shapes`` are those of the desired ones."""
+
+    def __init__(self, slices: Iterable[v1.EndpointSlice], shapes: set[tuple[object, ...]]) -> None:
+        #: By shape, or only by IP family if the shape is no longer needed.
+        self._slices: dict[object, deque[v1.EndpointSlice]] = {}
+        for item in slices:
+            shape = _family_and_ports(item)
+            self._slices.setdefault(shape if shape in shapes else item["addressType"], deque()).append(item)
+
+    def take(self, desired_slice: v1.EndpointSlice) -> v1.EndpointSlice | None:
+        """Returns the slice with the same ports, or else an unneeded one of the same IP family."""
+        slices = self._slices.get(_family_and_ports(desired_slice)) or self._slices.get(
+            desired_slice["addressType"]
+        )
+        return slices.popleft() if slices else None
+
+    def remaining(self) -> list[v1.EndpointSlice]:
+        return [item for slices in self._slices.values() for item in slices]
 
 
 def _comparable_content(item: v1.EndpointSlice) -> tuple[object, ...]:

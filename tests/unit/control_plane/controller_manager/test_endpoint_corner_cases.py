@@ -153,3 +153,14 @@ async def test_endpoint_slices_survive_orphan_deletion_of_service():
         await world.change(SERVICES, "s", {"metadata": terminating})
         await world.change(ENDPOINT_SLICES, name, {"metadata": {"ownerReferences": None}})
         assert world.names(ENDPOINT_SLICES) == [name]
+
+
+async def test_endpoints_that_need_too_many_slices_get_an_event_instead():
+    world = world_with_service()
+    subsets = [subset(f"192.0.2.{number}", port=number) for number in range(1, 202)]
+    world.store(ENDPOINTS, endpoints(*subsets))
+    async with world.running(EndpointSliceMirroringController):
+        assert not world.all(ENDPOINT_SLICES)
+        assert "TooManyAddressesToMirror" in world.events()
+        await world.change(ENDPOINTS, "s", {"subsets": subsets[:200]})
+        assert len(world.all(ENDPOINT_SLICES)) == 200
