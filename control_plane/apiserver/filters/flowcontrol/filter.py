@@ -124,14 +124,14 @@ class PriorityAndFairness:
                 held_tickets.pop().finish()
 
         def on_response_started() -> None:
-            callbacks = exchange.context and exchange.context.after_initial_events
+            callbacks = exchange.context.after_initial_events if exchange.context else None
             if callbacks is None:
                 release_seats()
                 return
             # A client that does not read must return its seats before the requests behind it time out.
             seconds = min(self._max_wait_seconds, _MAX_WAIT_SECONDS) / 2
             timer = asyncio.get_running_loop().call_later(seconds, release_seats)
-            callbacks += (release_seats, timer.cancel)
+            callbacks.extend((release_seats, timer.cancel))
             exchange.release.append(timer.cancel)
 
         exchange.request.call_on_start(on_response_started)
