@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from typing import Generic
 
@@ -16,6 +17,8 @@ from control_plane.client.workqueue import Key, ShutDown, WorkQueue
 from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
+
+_TIME_SLICE = 0.05
 
 #: Returns the seconds after which to requeue the key, or None. An exception causes a retry with backoff.
 Reconcile = Callable[[Key], Awaitable[float | None]]
@@ -51,7 +54,12 @@ class Controller(Generic[Key]):
             self.queue.shut_down()
 
     async def _run_worker(self) -> None:
+        yielded_at = time.monotonic()
         while True:
+            if time.monotonic() - yielded_at > _TIME_SLICE:
+                # A reconcile that has nothing to write never suspends, and neither does a full queue.
+                await asyncio.sleep(0)
+                yielded_at = time.monotonic()
             try:
                 key = await self.queue.get()
             except ShutDown:

@@ -41,6 +41,9 @@ CLASS_FINALIZER = "kubernetes.io/vac-protection"
 CLAIM_INDEX = "claims"
 _IN_USE = ("PodUsingPVC", "A pod is currently referencing this PVC")
 _UNUSED = ("NoPodsUsingPVC", "No pods are currently referencing this PVC")
+_MANY_VOLUMES, _CACHED_PODS = 64, 8
+#: By the pod's identity, which stays unique because the entry holds the pod.
+_large_pods: dict[int, tuple[v1.Pod, dict[str, str]]] = {}
 
 
 def pvc_names(pod: v1.Pod) -> list[str]:
@@ -59,12 +62,26 @@ def pvc_reference_type(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> str:
 
     An ephemeral PVC counts only if this pod owns it.
     """
-    for volume in (pod.get("spec") or {}).get("volumes") or ():
-        if (volume.get("persistentVolumeClaim") or {}).get("claimName") == name_of(claim):
-            return "persistentVolumeClaim"
-        if volume.get("ephemeral") and f"{name_of(pod)}-{volume['name']}" == name_of(claim):
-            return "ephemeral" if is_controlled_by(claim, pod) else ""
-    return ""
+    reference_type = _reference_types(pod).get(name_of(claim), "")
+    return "" if reference_type == "ephemeral" and not is_controlled_by(claim, pod) else reference_type
+
+
+def _reference_types(pod: v1.Pod) -> dict[str, str]:
+    """By PVC name. The result for a pod with many volumes is kept, because each of its PVCs asks in turn."""
+    volumes = (pod.get("spec") or {}).get("volumes") or ()
+    if (cached := _large_pods.get(id(pod))) is not None:
+        return cached[1]
+    types: dict[str, str] = {}
+    for volume in volumes:
+        if volume.get("persistentVolumeClaim"):
+            types.setdefault(str(volume["persistentVolumeClaim"].get("claimName")), "persistentVolumeClaim")
+        elif volume.get("ephemeral"):
+            types.setdefault(f"{name_of(pod)}-{volume['name']}", "ephemeral")
+    if len(volumes) > _MANY_VOLUMES:
+        if len(_large_pods) >= _CACHED_PODS:
+            del _large_pods[next(iter(_large_pods))]
+        _large_pods[id(pod)] = (pod, types)
+    return types
 
 
 def blocks_pvc_deletion(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> bool:

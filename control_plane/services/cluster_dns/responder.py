@@ -6,11 +6,15 @@ forwarder's answer expires. Ordinary address lookups bypass dnspython, so a miss
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import logging
 import random
 import struct
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
 
 import dns.exception
 import dns.flags
@@ -38,6 +42,10 @@ _TCP_ADDRESSES = 2000
 _HEADER = struct.Struct("!6H")
 
 Forward = Callable[[dns.message.Message], Awaitable[dns.message.Message | None]]
+#: dnspython needs about 0.1 ms for a record.
+_INLINE_RECORDS = 256
+_LARGE_RESPONSES = ThreadPoolExecutor(1, "large-responses")
+T = TypeVar("T")
 
 
 class Responder:
@@ -107,7 +115,9 @@ class Responder:
             query, limits.RESPONSE_RECORDS if tcp else _UDP_RECORDS
         )
         rcode = dns.rcode.to_text(response.rcode())
-        data = self.metrics.count_response(wire_bytes, encode(query, response, tcp=tcp), rcode, tcp)
+        count = sum(map(len, (*response.answer, *response.additional)))
+        encoded = await _run_sized(count, lambda: encode(query, response, tcp=tcp))
+        data = self.metrics.count_response(wire_bytes, encoded, rcode, tcp)
         # Padding and cookies make each query unique, so such entries would only displace useful ones.
         if query.options:
             return data
@@ -196,9 +206,10 @@ class Responder:
             if any(record.type == "CNAME" for record in zone_answer.records) and record_type in ("A", "AAAA"):
                 return await self._follow_external_name(query, zone_answer, record_type, max_records), False
             has_multiple_records = len(zone_answer.records) > 1
-            return self._authoritative_response(
-                query, _limit_records(zone_answer, max_records)
-            ), not has_multiple_records
+            answer = _limit_records(zone_answer, max_records)
+            count = len(answer.records) + len(answer.additional)
+            response = await _run_sized(count, lambda: self._authoritative_response(query, answer))
+            return response, not has_multiple_records
         if record_type == "PTR" and self._is_ready():
             ptr_answer = self._zone.lookup_ptr(name)
             if ptr_answer is not None:
@@ -237,7 +248,9 @@ class Responder:
                 return _response_with_rcode(query, dns.rcode.SERVFAIL)
             visited.add(target.lower())
             records = _limit_records(self._zone.lookup(target.lower(), record_type), max_records).records
-            _add_record_sets(response.answer, records, None)
+            await _run_sized(
+                len(records), functools.partial(_add_record_sets, response.answer, records, None)
+            )
             target = next((record.value for record in records if record.type == "CNAME"), "")
             if not target:
                 return response
@@ -245,6 +258,13 @@ class Responder:
         if forwarded_response is not None:
             response.answer.extend(forwarded_response.answer)
         return response
+
+
+async def _run_sized(record_count: int, work: Callable[[], T]) -> T:
+    """Runs work on many records in one thread for all clients, so that it does not hold up other queries."""
+    if record_count <= _INLINE_RECORDS:
+        return work()
+    return await asyncio.get_running_loop().run_in_executor(_LARGE_RESPONSES, work)
 
 
 def _is_within_limits(wire_bytes: bytes) -> bool:

@@ -314,3 +314,14 @@ async def test_tcp_client_that_reads_nothing_is_disconnected(setup: Setup, monke
         with pytest.raises(ConnectionError):
             async with asyncio.timeout(30):
                 await loop.sock_sendall(client, query * 1_000_000)
+
+
+async def test_large_response_is_built_while_other_queries_are_answered(setup: Setup) -> None:
+    ports = [{"name": f"p{number}", "port": number} for number in range(1, 1001)]
+    setup.services["web"]["spec"]["ports"] = ports
+    query = dns.message.make_query("web.default.svc.cluster.local", "SRV").to_wire()
+    large = asyncio.create_task(setup.responder.respond(query, tcp=True))
+    await asyncio.sleep(0)
+    assert not large.done()
+    assert record_values(await setup.query("web.default.svc.cluster.local")) == ["10.96.0.7"]
+    assert len(dns.message.from_wire(await large).answer[0]) == 1000
