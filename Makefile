@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
 	test-flannel test-opensearch test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
-	test-cloud fuzz collection bench coverage coverage-report audit release
+	test-growth test-growth-sample test-cloud fuzz collection bench coverage coverage-report audit release
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -130,9 +130,9 @@ format: $(STAMP)  ## formats the code
 # -- The test tiers. tests/tiers.py puts each test into one.
 
 TIER1 := lint test-unit test-sqlite test-single-node
-TIER2 := test-system test-parity-replay test-chaos-loopback test-roles test-ha
+TIER2 := test-system test-parity-replay test-chaos-loopback test-growth-sample test-roles test-ha
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
-	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-chaos test-opensearch
+	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-growth test-chaos test-opensearch
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -236,6 +236,12 @@ test-chaos: $(STAMP) $(APT_STAMP) .cache/bin/linearizability  ## an HA cluster u
 
 test-chaos-loopback: $(STAMP) $(APT_STAMP) .cache/bin/linearizability  ## the same checks on processes instead of machines, for 45 seconds
 	$(BIN)/pytest -q --capture=no tests/chaos -m tier2
+
+test-growth: $(STAMP) $(APT_STAMP)  ## grows every list and map that a tenant controls, and measures each service; GROWTH=regex selects fields
+	$(BIN)/pytest -q tests/growth -m tier3
+
+test-growth-sample: $(STAMP) $(APT_STAMP)  ## a few of those fields
+	$(BIN)/pytest -q tests/growth -m tier2
 
 test-emulated: $(STAMP) $(APT_STAMP)  ## IPVS, IPsec, SELinux, NFS and iSCSI in VMs; needs qemu and a Debian kernel in /boot
 	$(BIN)/pytest -q -rs tests/emulated

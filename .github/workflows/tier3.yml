@@ -28,7 +28,7 @@ jobs:
             packages: qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
           - suites: test-parity test-opensearch
-          - suites: test-chaos
+          - suites: test-chaos test-growth
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

@@ -1,0 +1,231 @@
+"""Feeds grown objects to the services, and prints each case whose cost grows too fast.
+
+``test_growth`` starts it as PID 1 of new namespaces, with a directory that has the cases in cases.json.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import re
+import sys
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import dns.exception
+import dns.message
+import dns.query
+
+from tests.growth import cases, examples, fields
+from tests.growth.cluster import Cluster, running_cluster
+from tests.parity.kubelet.scenarios import NODE, NODE_IP
+from tests.waiting import eventually
+
+#: Ten times the items may cost this many times the CPU time, plus these seconds for noise.
+CPU_FACTOR, CPU_NOISE = 12, 0.3
+#: A service may grow by this many times the JSON of the objects, plus these bytes. A ratio between two runs
+#: would mean nothing, because the second one reuses the memory that the first one has freed.
+MEMORY_FACTOR, MEMORY_NOISE = 100, 48 << 20
+STALL_SECONDS = 1.0
+_ALWAYS = ("ServiceAccount", "ConfigMap", "Secret", "Pod", "Service", "NetworkPolicy", "Ingress")
+_ALSO_NEEDS = {
+    "HTTPRoute": "Gateway",
+    "GRPCRoute": "Gateway",
+    "Gateway": "HTTPRoute",
+    "HorizontalPodAutoscaler": "Deployment",
+}
+_SIZES = (1000, 500, 255, 100, 64, 32, 20, 16, 8, 4, 3, 2, 1)
+_MERGE = {"Content-Type": "application/merge-patch+json"}
+_numbers = itertools.count()
+
+
+@dataclass
+class Cost:
+    cpu_seconds: dict[str, float]
+    problems: list[str] = field(default_factory=list)
+
+
+def _collection(obj: dict, namespace: str) -> str:
+    plural = re.sub("ys$", "ies", re.sub("sss$", "sses", obj["kind"].lower() + "s")).replace(
+        "ewaies", "eways"
+    )
+    prefix = "/api/v1" if obj["apiVersion"] == "v1" else f"/apis/{obj['apiVersion']}"
+    return f"{prefix}/namespaces/{namespace}/{plural.replace('endpointss', 'endpoints')}"
+
+
+class Tenant:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._admin = cluster, cluster.admin
+        self._node_uid = self._admin.get(f"/api/v1/nodes/{NODE}").json()["metadata"]["uid"]
+        self._accepted: dict[str, int] = {}
+        self._scratch = self._new_namespace()
+        self._post(fields.grow("ServiceAccount", {}), self._scratch).raise_for_status()
+
+    def _new_namespace(self) -> str:
+        name = f"tenant-{next(_numbers)}"
+        self._admin.post("/api/v1/namespaces", json={"metadata": {"name": name}}).raise_for_status()
+        account = f"/api/v1/namespaces/{name}/serviceaccounts/default"
+        eventually(lambda: self._admin.get(account).is_success, account)
+        return name
+
+    def _post(self, obj: dict, namespace: str, query: str = ""):
+        spec = obj.get("spec") or {}
+        if obj["kind"] == "Pod":
+            obj = {**obj, "spec": {**spec, "ephemeralContainers": None}}
+        if query:
+            obj = {**obj, "metadata": {**obj["metadata"], "name": "trial"}}
+        text = json.dumps(obj).replace("NODE_UID", self._node_uid)
+        path = _collection(obj, namespace)
+        response = self._admin.post(path + query, content=text, headers={"Content-Type": "application/json"})
+        if response.is_success and not query and spec.get("ephemeralContainers"):
+            patch = {"spec": {"ephemeralContainers": spec["ephemeralContainers"]}}
+            return self._admin.patch(
+                f"{path}/{obj['metadata']['name']}/ephemeralcontainers", json=patch, headers=_MERGE
+            )
+        return response
+
+    def largest_accepted(self, path: str, wanted: int) -> int:
+        """How many of ``wanted`` items the API server accepts. It must accept at least two."""
+        if fields.forms()[path] == "template":
+            for other in fields.growable():
+                if other.startswith("Pod.spec."):
+                    self.largest_accepted(other, cases.ALONE // fields.TEMPLATE_SHARE)
+        known = examples.largest_accepted.get(path)
+        for size in (wanted, *(size for size in _SIZES if size < wanted)) if known is None else ():
+            if size <= self._accepted.get(path, 0):
+                return size
+            response = self._post(
+                fields.grow(fields.kind_of(path), {path: size}), self._scratch, "?dryRun=All"
+            )
+            if response.is_success:
+                self._accepted[path] = size
+                if size < wanted:
+                    examples.largest_accepted[path] = size
+                return size
+            assert size > 2, f"{path} needs an entry in examples.py: {response.text[:600]}"
+        return min(known, wanted)
+
+    def objects(self, sizes: dict[str, int]) -> list[dict]:
+        """The example objects. One pod runs, and one with all grown fields goes through the scheduler."""
+        kinds = {*_ALWAYS, *map(fields.kind_of, sizes)}
+        kinds |= {_ALSO_NEEDS[kind] for kind in kinds & _ALSO_NEEDS.keys()}
+        runnable = {
+            path: min(
+                [size, *(limit for rule, limit in examples.KUBELET_LIMITS.items() if re.search(rule, path))]
+            )
+            for path, size in sizes.items()
+            if not re.search(examples.BLOCKING, path)
+        }
+        objects = [
+            fields.grow(kind, runnable if kind in ("Pod", "ServiceAccount") else sizes)
+            for kind in examples.OBJECTS
+            if kind in kinds
+        ]
+        if any(path.startswith("Pod.") for path in sizes):
+            pending = fields.grow("Pod", sizes)
+            pending["metadata"]["name"], pending["spec"]["nodeName"] = "scheduled", None
+            objects.append(pending)
+        headless = {"clusterIP": "None", "ports": [{"name": "p0", "port": 80}]}
+        return [
+            *objects,
+            {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "headless"}, "spec": headless},
+        ]
+
+    def cost(self, sizes: dict[str, int]) -> Cost:
+        """Creates, uses and deletes the objects."""
+        services, objects = self._cluster.services, self.objects(sizes)
+        before = {name: (item.cpu_seconds(), item.reset_peak()) for name, item in services.items()}
+        namespace, problems = self._new_namespace(), []
+        for obj in objects:
+            if not (response := self._post(obj, namespace)).is_success:
+                problems.append(f"the API server rejects the {obj['kind']}: {response.text[:600]}")
+        is_idle = self._cluster.wait_until_idle()
+        if not problems:
+            problems += self._use(namespace)
+        self._delete(objects, namespace)
+        if not (self._cluster.wait_until_idle() and is_idle):
+            problems.append("the services do not become idle")
+        allowed_bytes = MEMORY_FACTOR * len(json.dumps(objects)) + MEMORY_NOISE
+        for name, service in services.items():
+            stalls, tracebacks = service.new_problems()
+            problems += [
+                f"{name} stalls for {seconds} s of CPU: {cause}"
+                for seconds, cause in stalls
+                if seconds >= STALL_SECONDS
+            ][:2]
+            problems += [f"{name} fails: {text}" for text in tracebacks]
+            if (grown := service.peak_bytes() - before[name][1]) > allowed_bytes:
+                problems.append(f"{name} grows by {grown >> 20} MiB")
+        return Cost({name: item.cpu_seconds() - before[name][0] for name, item in services.items()}, problems)
+
+    def _use(self, namespace: str) -> list[str]:
+        """Waits for the kubelet, which would otherwise do its work during the next case, and asks DNS."""
+        for _ in range(300):
+            status = self._admin.get(f"/api/v1/namespaces/{namespace}/pods/a").json()["status"]
+            states = [item.get("state") or {} for item in status.get("containerStatuses") or ()]
+            if status["phase"] != "Pending" or any(
+                "Error" in state.get("waiting", {}).get("reason", "") for state in states
+            ):
+                break
+            time.sleep(0.2)
+        else:
+            return [f"the pod does not start: {json.dumps(status)[:600]}"]
+        for name, kind in itertools.product(("a", "headless", "_p0._tcp.headless"), ("A", "SRV")):
+            query = dns.message.make_query(f"{name}.{namespace}.svc.cluster.local", kind)
+            with contextlib.suppress(dns.exception.Timeout):  # The stall is reported.
+                dns.query.tcp(query, NODE_IP, timeout=30)
+        return (
+            [f"the kubelet rejects the pod: {status.get('message')}"] if status["phase"] == "Failed" else []
+        )
+
+    def _delete(self, objects: list[dict], namespace: str) -> None:
+        base = f"/api/v1/namespaces/{namespace}"
+        self._admin.patch(f"{base}/pods/scheduled", json={"metadata": {"finalizers": None}}, headers=_MERGE)
+        for obj in reversed(objects):
+            self._admin.delete(
+                f"{_collection(obj, namespace)}/{obj['metadata']['name']}?gracePeriodSeconds=0"
+            )
+        for resource in ("pods", "persistentvolumeclaims", "events"):
+            self._admin.delete(f"{base}/{resource}?gracePeriodSeconds=0").raise_for_status()
+
+    def check(self, paths: list[str]) -> list[str]:
+        """Returns what is wrong with a case."""
+        wanted = cases.ALONE if len(paths) == 1 else cases.TOGETHER
+        sizes = {path: self.largest_accepted(path, wanted) for path in paths}
+        large = self.cost(sizes)
+        if not large.problems and max(large.cpu_seconds.values()) > CPU_NOISE:
+            small = self.cost({path: max(size // 10, 1) for path, size in sizes.items()})
+            large.problems += [
+                f"{name} takes {seconds:.2f} s of CPU, and {small.cpu_seconds[name]:.2f} s for a tenth"
+                for name, seconds in large.cpu_seconds.items()
+                if seconds > CPU_FACTOR * small.cpu_seconds[name] + CPU_NOISE
+            ]
+        return large.problems
+
+
+def main(directory: Path) -> int:
+    failed = 0
+    with running_cluster(directory) as cluster:
+        tenant = Tenant(cluster)
+        # The first object of a kind makes services import and cache things.
+        assert not (
+            problems := tenant.cost(
+                dict.fromkeys((f"{kind}.metadata.labels" for kind in examples.OBJECTS), 2)
+            ).problems
+        ), problems
+        for paths in json.loads((directory / "cases.json").read_text()):
+            problems = tenant.check(paths)
+            failed += bool(problems)
+            print(
+                "FAILED" if problems else "ok",
+                " ".join(paths),
+                *(f"\n    {text}" for text in problems),
+                flush=True,
+            )
+    return min(failed, 1)
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))

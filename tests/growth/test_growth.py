@@ -1,0 +1,68 @@
+"""No list or map that a tenant controls costs a service more than linear CPU and memory, or stalls it.
+
+``fields.py`` takes the fields from the API schemas, so a new one is covered, or fails for lack of an example.
+Set ``GROWTH`` to a regular expression to run only the cases with a matching field, and ``PARITY_CHECKOUT`` to
+measure another commit.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.growth import cases, examples, fields
+from tests.parity.implementations import ROOT, running_process
+
+_UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
+#: One case or more for each service.
+_SAMPLE = (
+    ("Pod.spec.containers.volumeMounts",),
+    ("Pod.spec.containers.env", "Pod.spec.containers.args", "Secret.data", "Pod.spec.tolerations"),
+    ("Service.spec.ports",),
+    ("Endpoints.subsets.addresses",),
+    ("NetworkPolicy.spec.ingress.from",),
+    ("Ingress.spec.rules.http.paths",),
+    ("PersistentVolumeClaim.metadata.annotations",),
+)
+
+
+def measure(selected: list[tuple[str, ...]], directory: Path) -> None:
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    pattern = re.compile(os.environ.get("GROWTH", ""))
+    selected = [case for case in selected if any(map(pattern.search, case))]
+    (directory / "cases.json").write_text(json.dumps(selected))
+    program = ["env", f"--chdir={ROOT}", sys.executable, "-m", "tests.growth.measure", directory]
+    with running_process([*_UNSHARE, *program], directory / "results.log") as process:
+        code = process.wait(600 + 120 * len(selected))
+    lines = (directory / "results.log").read_text().splitlines()
+    failures = "\n".join(line for line in lines if not line.startswith("ok "))
+    assert code == 0 and len(lines) == len(selected), f"The logs are in {directory}:\n{failures}"
+
+
+@pytest.mark.tier2
+def test_every_pair_of_fields_of_a_kind_grows_together_in_some_case() -> None:
+    covered = {frozenset(pair) for case in cases.pairs() for pair in itertools.combinations(case, 2)}
+    for kind in examples.OBJECTS:
+        paths = [path for path in fields.growable() if fields.kind_of(path) == kind]
+        assert {frozenset(pair) for pair in itertools.combinations(paths, 2)} <= covered
+
+
+@pytest.mark.tier2
+def test_sample_of_fields_costs_linear_work(tmp_path: Path) -> None:
+    assert {path for case in _SAMPLE for path in case} <= set(fields.growable())
+    measure(list(_SAMPLE), tmp_path)
+
+
+def test_each_field_alone_costs_linear_work(tmp_path: Path) -> None:
+    measure(cases.singles(), tmp_path)
+
+
+def test_fields_in_pairs_cost_linear_work(tmp_path: Path) -> None:
+    measure(cases.pairs(), tmp_path)
