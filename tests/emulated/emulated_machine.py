@@ -87,6 +87,15 @@ def run(kernel: Kernel, script: str, directory: Path, *, seconds: int, options: 
 
     ``directory`` is for boot files, ``options`` for the kernel.
     """
+    command = qemu_command(kernel, script, directory, options=options)
+    result = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds
+    )
+    return result.stdout + result.stderr
+
+
+def qemu_command(kernel: Kernel, script: str, directory: Path, *, options: str = "") -> list[str]:
+    """Writes the boot files, and returns the command for a VM that runs a script and prints its output."""
     files = {
         "init": _INIT.encode(),
         "busybox": Path(shutil.which("busybox") or "").read_bytes(),
@@ -102,10 +111,7 @@ def run(kernel: Kernel, script: str, directory: Path, *, seconds: int, options: 
     command += ["-kernel", str(kernel.image), "-initrd", str(initial)]
     command += ["-append", f"console=ttyS0 panic=-1 no_timer_check mitigations=off quiet {options}"]
     command += ["-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"]
-    result = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds
-    )
-    return result.stdout + result.stderr
+    return command
 
 
 def _build_initramfs(files: Mapping[str, bytes]) -> bytes:
