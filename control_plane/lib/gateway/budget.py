@@ -52,7 +52,7 @@ def port_budget() -> Budget:
 
 
 def secret_budget() -> Budget:
-    return Budget(limits.NAMESPACE_SECRETS, limits.CLUSTER_SECRETS, "Secrets for Ingresses")
+    return Budget(limits.NAMESPACE_SECRETS, limits.CLUSTER_SECRETS, "Secrets")
 
 
 def lines_size(lines: Iterable[str]) -> int:

@@ -105,8 +105,9 @@ class ServiceBackends:
         """As ``build_backend``. A namespace that has used up its servers gets a few for each further port."""
         key = key_of(service)
         if (key, port["port"]) not in self._backends:
-            limit = max(limits.NAMESPACE_SERVERS - self._endpoint_counts[key.namespace], MIN_ENDPOINTS)
-            backend = build_backend(service, port, self._slices_of(*key), limit)
+            # One more than fits, so that the excess is noticed and reported when servers are assigned.
+            remaining = limits.NAMESPACE_SERVERS + 1 - self._endpoint_counts[key.namespace]
+            backend = build_backend(service, port, self._slices_of(*key), max(remaining, MIN_ENDPOINTS))
             self._endpoint_counts[key.namespace] += len(backend.endpoints)
             self._backends[key, port["port"]] = backend
         return self._backends[key, port["port"]]

@@ -15,6 +15,7 @@ from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.lib.gateway import (
     backend_tls,
+    budget,
     client_certificates,
     gateway_conditions,
     kinds,
@@ -164,15 +165,27 @@ def node_port_resolver(services: Mapping[ObjectKey, Object]) -> Callable[[Object
 
 
 def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
-    """Returns the listener and backend certificate Secrets that are referenced with permission."""
-    grants = Grants(objects.get(kinds.GRANTS, ()))
+    """Returns the listener and backend certificate Secrets that are permitted, and within the budget."""
+    grants, refusals = Grants(objects.get(kinds.GRANTS, ())), _over_secret_budget(objects)
     return {
         key
         for _, owner, item in _listener_owners(objects)
-        for ref in _certificate_references(item)
-        if (key := secret_key(owner, ref))
-        and grants.allows_reference(owner.kind, owner.key.namespace, "Secret", key)
+        if owner not in refusals
+        for key in _secret_keys(owner, item)
+        if grants.allows_reference(owner.kind, owner.key.namespace, "Secret", key)
     }
+
+
+def _over_secret_budget(objects: Mapping[GroupVersionResource, list[Object]]) -> dict[Owner, str]:
+    demands = (
+        budget.Demand(owner, owner.key.namespace, 0, dict.fromkeys(_secret_keys(owner, item), 1))
+        for _, owner, item in _listener_owners(objects)
+    )
+    return budget.over_budget(demands, budget.secret_budget())
+
+
+def _secret_keys(owner: Owner, item: Object) -> Iterable[ObjectKey]:
+    return (key for ref in _certificate_references(item) if (key := secret_key(owner, ref)))
 
 
 def _certificate_references(item: Object) -> Iterable[Object]:
@@ -247,6 +260,7 @@ class _Planner:
             self._cluster.secrets,
             shares_ports=self._cluster.port_of is None,
         )
+        over_budget |= _over_secret_budget(self._cluster.objects)
         reader = listeners.Reader(
             self._reference_resolver,
             self._client_cert_validations,

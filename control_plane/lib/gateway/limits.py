@@ -32,7 +32,7 @@ CLUSTER_BYTES: Final = 128 * 1024 * 1024
 #: Each port needs two file descriptors, for which the unit of HAProxy leaves a reserve.
 NAMESPACE_PORTS: Final = 256
 CLUSTER_PORTS: Final = 800
-#: Secrets that Ingresses name. Every node watches each one separately.
+#: Every node watches each Secret separately. Ingresses and listeners each have this budget.
 NAMESPACE_SECRETS: Final = 5000
 CLUSTER_SECRETS: Final = 20_000
 #: An endpoint is a server in each backend of its Service.

@@ -125,6 +125,10 @@ class Choice(msgspec.Struct, frozen=True):
     target: str
     conditions: tuple[Condition, ...] = ()
 
+    @property
+    def tests_path(self) -> bool:
+        return any(condition.kind in ("path", "end") for condition in self.conditions)
+
 
 class Path(msgspec.Struct, frozen=True):
     """A Gateway path, encoded as in ``Route``. The first matching choice gets the request."""

@@ -1,7 +1,8 @@
 """The rules that give a request one host and one path, before anything is routed or checked; pure.
 
-Applications differ in whether they decode a path and merge its slashes, and some depend on getting it as it
-was sent. A path is therefore forwarded unchanged, and refused unless both readings lead to the same backend.
+Applications differ in whether they decode a path, merge its slashes and drop its ``.`` segments, and some
+depend on getting it as it was sent. A path is therefore forwarded unchanged, and refused unless both readings
+lead to the same backend.
 """
 
 from __future__ import annotations
@@ -30,11 +31,12 @@ _PATH = r"""
 http-request set-var(txn.path) path
 http-request set-var(txn.plain) path
 http-request return status 403 if { path -m reg '#|%00|%(?![0-9A-Fa-f]{2})' }
-http-request set-var(txn.plain) path,url_dec,regsub(/+,/,g) if { path -m sub % // }
+http-request set-var(txn.plain) 'path,url_dec,regsub("/[.](?![^/])",/,g)' if { path -m sub % /. }
+http-request set-var(txn.plain) var(txn.plain),regsub(/+,/,g) if { var(txn.plain) -m sub // }
 http-request return status 403 if { var(txn.plain),concat(/) -m sub /./ /../ }"""
 
 _KEY = r"""
-acl has_spellings path -m reg '[^\w/.~-]|//'
+acl has_spellings path -m reg '[^\w/.~-]|//|/\.(/|\z)'
 http-request set-var(txn.key) var(txn.plain),url_enc,regsub(%2F,/,g) if has_spellings
 http-request return status 414 if has_spellings !{ var(txn.key) -m found }"""
 
@@ -51,7 +53,7 @@ def path_rules() -> list[str]:
 
 def map_key(path: str) -> str:
     """Returns the one form that all spellings of a percent-encoded path have in common."""
-    return quote(re.sub(rb"//+", b"/", unquote_to_bytes(path)))
+    return quote(re.sub(rb"/(?:\.?/|\.\Z)*", b"/", unquote_to_bytes(path)))
 
 
 def map_lines(entries: Iterable[tuple[str, str, str]]) -> Iterator[str]:

@@ -144,5 +144,6 @@ def _repeated_choice_sizes(routes: Mapping[int, Sequence[Attachment]]) -> Counte
     covered = Counter((place, prefix) for place, path, _ in paths for prefix in path_prefixes(path))
     sizes: Counter[int] = Counter()
     for index, place, match in conditional:
-        sizes[index] += covered[place, match.path] * budget.LINE_BYTES * (3 + len(match.choice.conditions))
+        size = budget.LINE_BYTES * (3 + len(match.choice.conditions)) * (2 if match.choice.tests_path else 1)
+        sizes[index] += covered[place, match.path] * size
     return sizes

@@ -46,6 +46,8 @@ _RESYNC = 30.0
 _RETRY_SECONDS = 1.0
 _MIN_RELOAD_INTERVAL = 1.0
 _INITIAL_CERTIFICATE_WAIT = 5.0
+#: Every node records Events for this many Services of a namespace that has too many servers.
+_REPORTED_SERVICES = 5
 
 _Item = tuple[GroupVersionResource, Object]
 
@@ -271,10 +273,25 @@ class Agent:
         return slots, haproxy_config.render(plan, slots, self._settings, self._default_certificate)
 
     def _report_server_caps(self, plan: Plan) -> None:
+        """Records Events for the Services with the most servers when their namespace exceeds its budget."""
         caps = haproxy_config.server_caps(plan.backends)
-        for namespace in caps.keys() - self._server_caps.keys():
-            log.warning("namespace %s has too many servers: each backend uses %d", namespace, caps[namespace])
+        servers = {namespace: Counter[str]() for namespace in caps.keys() - self._server_caps.keys()}
         self._server_caps = caps
+        for backend in plan.backends:
+            namespace, _, name = _service_of_backend(backend.name).partition("/")
+            if namespace in servers:
+                servers[namespace][name] += len(backend.endpoints)
+        for namespace, counts in servers.items():
+            message = (
+                f"the gateway uses at most {caps[namespace]} endpoints for each backend, because the "
+                f"backends of namespace {namespace} have too many in all; use fewer paths with their own "
+                "annotations or filters, or move Services to another namespace"
+            )
+            log.warning("%s", message)
+            for name, _ in counts.most_common(_REPORTED_SERVICES):
+                if service := self._service_informer.lister.get_by_key(ObjectKey(namespace, name)):
+                    involved_object = {**service, "apiVersion": SERVICES.api_version, "kind": SERVICES.kind}
+                    self._recorder.event(involved_object, "Warning", "TooManyEndpoints", message)
 
     async def reconcile(self, _: str) -> float | None:
         self._watch_certificates()

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 
-from control_plane.lib.gateway import match_cost
+from control_plane.lib.gateway import match_cost, normalization
 from control_plane.lib.gateway.match_cost import Cost
 from control_plane.lib.gateway.model import Choice, Condition, Frontend, content_hash
+from control_plane.lib.gateway.nginx import paths
 
 #: Looking for one header among a hundred.
 _HEADER_COST = Cost(2000)
 #: A line of HAProxy's configuration has at most 64 words.
-_ACLS_PER_LINE = 6
+_ACLS_PER_LINE = 5
+#: Set only if the path has another spelling. No character in it is one that ``.`` or ``\\S`` would not match.
+_DECODED_PATH = "var(txn.decoded)"
+_DECODE = f"http-request set-var(txn.decoded) var(txn.plain),regsub([^!-~],_,g) if {normalization.HAS_KEY}"
+_HAS_OTHER_TARGET = "{ var(txn.other_target) -m found }"
 
 
 def target_name(choices: tuple[Choice, ...]) -> str:
@@ -27,6 +33,7 @@ class ChoiceRules:
     def __init__(self, frontend: Frontend) -> None:
         self.files: dict[str, list[str]] = {}
         lists = {target_name(path.choices): path.choices for vhost in frontend.places for path in vhost.paths}
+        self._step = 0
         self.lines = [
             rule
             for name, choices in sorted(lists.items())
@@ -34,11 +41,17 @@ class ChoiceRules:
             for rule in self._list_rules(f"{{ var(txn.backend) -m str {name} }}", choices)
         ]
         if self.lines:
-            self.lines.append("http-request unset-var(txn.backend) if { var(txn.backend) -m beg choice- }")
+            is_same = "{ var(txn.other_target),strcmp(txn.backend) eq 0 }"
+            self.lines = [
+                _DECODE,
+                *self.lines,
+                "http-request unset-var(txn.backend) if { var(txn.backend) -m beg choice- }",
+                f"http-request return status 403 if {_HAS_OTHER_TARGET} has_backend !{is_same}",
+            ]
 
     def _list_rules(self, is_undecided: str, choices: tuple[Choice, ...]) -> Iterator[str]:
         conditions = [condition for choice in choices for condition in choice.conditions]
-        length = match_cost.max_length(match_cost.total(map(_cost, conditions)))
+        length = match_cost.max_length(_total_cost(choices))
         refuse = f"http-request return status 400 if {is_undecided}"
         if length < 0:
             yield refuse
@@ -51,45 +64,51 @@ class ChoiceRules:
             if condition.is_pattern and (
                 estimate := match_cost.estimate(condition.value)
             ).can_reach_step_limit(length):
-                check = self._pattern_acl(
-                    condition, match_cost.step_check(condition.value, estimate.step_limit(length))
-                )
-                yield f"{refuse} {{ {_sample(condition)} -m found }} !{check}"
-        step = 0
+                line = match_cost.step_check(condition.value, estimate.step_limit(length))
+                for sample in dict.fromkeys((_sample(condition), _sample(condition, _DECODED_PATH))):
+                    yield f"{refuse} {{ {sample} -m found }} !{self._pattern_acl(sample, line)}"
         for choice in choices:
-            # Named ACLs would be shorter, but HAProxy needs quadratic time to read many of them.
-            acls = [self._condition_acl(condition, length) for condition in choice.conditions]
-            while len(acls) > _ACLS_PER_LINE:
-                step += 1
-                first_acls = " ".join(acls[:_ACLS_PER_LINE])
-                yield f"http-request set-var(txn.passed) int({step}) if {is_undecided} {first_acls}"
-                acls[:_ACLS_PER_LINE] = [f"{{ var(txn.passed) -m int {step} }}"]
-            yield " ".join(
-                (f"http-request set-var(txn.backend) str({choice.target}) if", is_undecided, *acls)
-            )
+            acls = (self._condition_acl(condition, length, "path") for condition in choice.conditions)
+            yield from self._rules(f"set-var(txn.backend) str({choice.target})", is_undecided, acls)
+            if choice.tests_path:
+                # An application may read /%61dmin as /admin, so that must not get a later choice's backend.
+                acls = (self._condition_acl(item, length, _DECODED_PATH) for item in choice.conditions)
+                applies = f"{is_undecided} {normalization.HAS_KEY} !{_HAS_OTHER_TARGET}"
+                yield from self._rules(f"set-var(txn.other_target) str({choice.target})", applies, acls)
 
-    def _condition_acl(self, condition: Condition, length: int) -> str:
+    def _rules(self, action: str, applies: str, conditions: Iterable[str]) -> Iterator[str]:
+        """Named ACLs would be shorter, but HAProxy needs quadratic time to read many of them."""
+        acls = list(conditions)
+        while len(acls) > _ACLS_PER_LINE:
+            self._step += 1
+            first_acls = " ".join(acls[:_ACLS_PER_LINE])
+            yield f"http-request set-var(txn.passed) int({self._step}) if {applies} {first_acls}"
+            acls[:_ACLS_PER_LINE] = [f"{{ var(txn.passed) -m int {self._step} }}"]
+        yield " ".join((f"http-request {action} if", applies, *acls))
+
+    def _condition_acl(self, condition: Condition, length: int, path: str) -> str:
         """User input is compared in hexadecimal or read from a file, never inlined."""
+        sample = _sample(condition, path)
         if condition.is_pattern:
             steps = match_cost.estimate(condition.value).step_limit(length)
-            return self._pattern_acl(condition, match_cost.limited(condition.value.removeprefix("^"), steps))
+            return self._pattern_acl(sample, match_cost.limited(condition.value.removeprefix("^"), steps))
         value = condition.value.encode()
         if condition.kind == "end":
-            return f"{{ path,hex -m end {value.hex().upper()} }}"
-        return f"{{ {_sample(condition)},bytes(0,{len(value) + 1}),hex -m str {value.hex().upper()} }}"
+            return f"{{ {sample},hex -m end {value.hex().upper()} }}"
+        return f"{{ {sample},bytes(0,{len(value) + 1}),hex -m str {value.hex().upper()} }}"
 
-    def _pattern_acl(self, condition: Condition, line: str) -> str:
+    def _pattern_acl(self, sample: str, line: str) -> str:
         name = f"pattern-{content_hash(line)}"
         self.files[name] = [line]
-        return f"{{ {_sample(condition)} -m reg -f {name} }}"
+        return f"{{ {sample} -m reg -f {name} }}"
 
 
-def _sample(condition: Condition) -> str:
+def _sample(condition: Condition, path: str = "path") -> str:
     """A pattern sees only the first of repeated headers, because each would cost as much again."""
     return {
         "method": "method",
-        "path": "path",
-        "end": "path",
+        "path": path,
+        "end": path,
         "header": f"req.fhdr({condition.name}{',1' if condition.is_pattern else ''})",
         "query": f"url_param({condition.name}),url_dec(1)",
     }[condition.kind]
@@ -108,3 +127,17 @@ def _cost(condition: Condition) -> Cost:
         # The query is searched and decoded, and every third character can start another occurrence.
         return cost.plus(Cost(0, 8 + cost.constant / 3))
     return cost.plus(Cost(0, 2) if condition.kind == "end" else _HEADER_COST)
+
+
+def _total_cost(choices: tuple[Choice, ...]) -> Cost:
+    """A choice that tests the path is tried with both of its spellings."""
+    path_costs, other_costs = [], []
+    for choice in choices:
+        for condition in choice.conditions:
+            cost = _cost(condition).times(2 if choice.tests_path else 1)
+            if condition.kind == "path":
+                body = re.sub(r"^\^(?:\(\?i\))?\(\?:\^?|\)\\z\Z", "", condition.value)
+                path_costs.append((paths.literal_prefix_pattern(body).lower(), cost))
+            else:
+                other_costs.append(cost)
+    return match_cost.total((match_cost.total_by_prefix(path_costs), *other_costs))

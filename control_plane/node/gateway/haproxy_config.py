@@ -284,6 +284,9 @@ def _render_config(
         yield from subrequests.config_sections(settings.socket, settings.name_servers)
     for backend in plan.backends:
         yield from ("", f"backend {backend.name}", *(["    mode tcp"] if backend.protocol == "tcp" else ()))
+        if backend.is_guarded or backend.external_name:
+            # A request that an ExternalName has led back would pass allowlists as the node, or loop.
+            yield "    http-request return status 508 if { var(txn.is_own) -m found }"
         yield from (
             f"    {line}" for line in backend.lines if settings.has_filters or line != body_limit.FILTER
         )
@@ -328,9 +331,8 @@ def _render_http_routing(
         yield from ("    log global", "    option httplog")
     yield "    acl has_backend var(txn.backend) -m found"
     yield from (f"    {line}" for line in normalization.frontend_rules())
-    # An ExternalName that names a node would loop, or pass allowlists with the node's address.
     is_own = f"{{ req.hdr({normalization.LOOP_HEADER}) -m str {settings.cluster_id} }}"
-    yield f"    http-request return status 508 if {is_own}"
+    yield f"    http-request set-var(txn.is_own) bool(1) if {is_own}"
     if ingresses:
         yield from _SITE.splitlines()
     if gateways is not None:

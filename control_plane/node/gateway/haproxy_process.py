@@ -12,7 +12,8 @@ import logging
 import os
 import re
 import signal
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from control_plane.component_base import subprocesses
@@ -137,24 +138,28 @@ class Process:
         raise HAProxyError("HAProxy kept its old configuration; see its log for the reason")
 
     async def stop_surplus_processes(self) -> None:
-        """Stops old processes beyond the limit, those with the fewest connections first.
+        """Stops old processes beyond the limit.
 
         ``mworker-max-reloads`` would also close long connections while there are only a few processes.
 
         Raises: HAProxyError, OSError.
         """
-        listing = await self._list_processes()
-        pids = re.findall(r"^(\d+) +worker ", listing.partition("# old workers")[2], re.MULTILINE)
-        if len(pids) <= limits.OLD_PROCESSES:
+        listing = (await self._list_processes()).partition("# old workers")[2]
+        reloads = dict(re.findall(r"^(\d+) +worker +(?:\[was: \d+\] +)?(\d+)", listing, re.MULTILINE))
+        if len(reloads) <= limits.OLD_PROCESSES:
             return
-        connections = {}
+        # The process that was just replaced is still finishing ordinary requests.
+        _, *pids = sorted(reloads, key=lambda pid: int(reloads[pid]))
+        requests = {}
         for pid in pids:
-            info = await _send_command(self._master_socket, f"@!{pid} show info")
-            if match := re.search(r"^CurrConns: (\d+)", info, re.MULTILINE):  # Otherwise it has exited.
-                connections[pid] = int(match[1])
-        for pid in sorted(connections, key=connections.__getitem__, reverse=True)[limits.OLD_PROCESSES :]:
+            streams = await _send_command(self._master_socket, f"@!{pid} show sess")
+            if " be=" in streams:  # Otherwise it has exited, because the command itself is listed too.
+                requests[pid] = Counter(re.findall(r" be=([a-z0-9-]+)_", streams))
+        for pid in surplus_processes(requests, limits.OLD_PROCESSES - 1):
             log.warning(
-                "too many old HAProxy processes: closing the %d connections of %s", connections[pid], pid
+                "too many old HAProxy processes: stopping %s, with connections to the namespaces %s",
+                pid,
+                dict(requests[pid].most_common(10)),
             )
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGTERM)
@@ -182,6 +187,20 @@ class Process:
             )
             if "No such" in response:
                 raise HAProxyError(f"HAProxy rejects a command: {response.strip()}")
+
+
+def surplus_processes(requests: Mapping[str, Counter[str]], limit: int) -> list[str]:
+    """Returns the processes to stop so that ``limit`` remain, given their open requests by namespace.
+
+    Each namespace has the same weight, which is spread over its requests. One that keeps many processes
+    alive therefore loses its own connections first, however many it opens.
+    """
+    totals = sum(requests.values(), Counter[str]())
+
+    def weight(pid: str) -> float:
+        return sum(count / totals[namespace] for namespace, count in requests[pid].items())
+
+    return sorted(requests, key=weight, reverse=True)[limit:]
 
 
 async def installed_version() -> tuple[int, int]:

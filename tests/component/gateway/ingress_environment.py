@@ -193,12 +193,14 @@ class IngressEnvironment:
         self._start_process(name, "ip", "netns", "exec", self.space.name, "haproxy", "-db", "-f", str(file))
         return Address(address)
 
-    def create_service(self, name: str, *pods: Pod | Address, **port: Any) -> None:
+    def create_service(
+        self, name: str, *pods: Pod | Address, namespace: str = "default", **port: Any
+    ) -> None:
         """Creates a Service on port 80 with ``pods`` as ready endpoints, in their IP family."""
         family = "IPv6" if ":" in pods[0].address else "IPv4"
         spec = {"ipFamilies": [family], "ports": [{"port": 80, "name": "web", **port}]}
         created = self.admin.post(
-            "/api/v1/namespaces/default/services", {"metadata": {"name": name}, "spec": spec}
+            f"/api/v1/namespaces/{namespace}/services", {"metadata": {"name": name}, "spec": spec}
         )
         assert created.status == 201, created.body
         body = {
@@ -207,7 +209,7 @@ class IngressEnvironment:
             "endpoints": _endpoints(pods),
             "ports": [{"name": "web", "port": 8080}],
         }
-        created = self.admin.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", body)
+        created = self.admin.post(f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices", body)
         assert created.status == 201, created.body
 
     def set_endpoints(self, name: str, *pods: Pod) -> None:

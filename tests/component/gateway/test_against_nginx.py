@@ -41,6 +41,9 @@ OBJECTS = (
     ingress("nested", "nested.test", {"/": "a"}, configuration_snippet=NESTED),
     gateway(listener()),
     route("route", rule("a", path="/public"), rule("b", path="/public/admin"), hosts=("route.test",)),
+    route(
+        "pattern", rule("a"), rule("b", path="/admin.*", kind="RegularExpression"), hosts=("pattern.test",)
+    ),
 )
 
 
@@ -65,6 +68,7 @@ SERVERS = {
     "route.test": "location / { return 404; }"
     + prefix("/public", "POD_A")
     + prefix("/public/admin", "POD_B"),
+    "pattern.test": "location / { POD_A } location /admin { POD_B }",
 }
 HOSTS = " ".join(SERVERS).split()
 SEGMENTS = ("admin", "admin", "public", "public", "old", "x")
@@ -222,3 +226,18 @@ def test_no_spelling_of_a_replaced_header_reaches_the_pod(proxy: Proxy, host: st
     for sign in "_!#$%&'*+.^`|~":
         seen = get(proxy, "/", host, f"X{sign}Auth-User: forged")
         assert seen is None or "forged" not in seen["headers"].values(), sign
+
+
+def test_single_dot_segment_is_served_unless_it_hides_another_backend(proxy: Proxy) -> None:
+    """APT asks a flat repository for such paths."""
+    proxy.serve_ingresses_and_gateways(*OBJECTS)
+    for host in ("app.test", "public.test", "regex.test", "route.test", "pattern.test"):
+        assert proxy.send_request("/public/./InRelease", host)[1]["path"] == "/public/./InRelease"
+    for host in ("app.test", "regex.test", "location.test", "moved.test", "pattern.test"):
+        assert {proxy.pod(path, host) for path in ("/./admin", "/././/%2e/admin/.")} == {"403"}, host
+
+
+def test_no_spelling_evades_the_regular_expression_of_a_route(proxy: Proxy) -> None:
+    proxy.serve_ingresses_and_gateways(*OBJECTS)
+    assert {proxy.pod(path, "pattern.test") for path in ("/%61dmin", "//admin", "/%61dmin/%0a/x")} == {"403"}
+    assert [proxy.pod(path, "pattern.test") for path in ("/admin//a%2Fb", "/x//a%2Fb")] == ["b", "a"]

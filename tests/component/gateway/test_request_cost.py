@@ -102,3 +102,9 @@ def test_route_match_with_many_conditions_needs_all_of_them(proxy: Proxy) -> Non
     proxy.serve(gateway(listener()), route("one", rule("a"), rule("b", matches=[match])))
     assert proxy.pod(**headers) == "b"
     assert {proxy.pod(**{**headers, name: f"{value}0"}) for name, value in headers.items()} == {"a"}
+
+
+def test_route_patterns_that_start_differently_allow_long_paths(proxy: Proxy) -> None:
+    matches = [{"path": {"type": "RegularExpression", "value": f"/u{n}/.*/edit/.*"}} for n in range(100)]
+    proxy.serve(gateway(listener()), route("one", rule("a", matches=matches)))
+    assert proxy.pod(f"/u7/{'x' * 4000}/edit/1") == "a"

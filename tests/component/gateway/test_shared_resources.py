@@ -41,7 +41,9 @@ def test_external_name_of_the_node_neither_loops_nor_borrows_its_address(
         auth_snippet="proxy_set_header Host auth.example;",
     )
     publish(ingress_env, "inside", ingress_path("inside"), allowlist_source_range=NODE_ADDRESS)
-    ingress_env.wait_for_response_from("inside.example", "/", "inside")
+    publish(ingress_env, "open", ingress_path("inside"))
+    publish(ingress_env, "once", ingress_path("node"), upstream_vhost="open.example")
+    ingress_env.wait_for_response_from("once.example", "/", "inside")
     assert [ingress_env.send_request(f"{name}.example")[0] for name in ("borrow", "loop", "auth")] == [
         508,
         508,
@@ -61,7 +63,16 @@ def test_no_spelling_of_an_auth_response_header_reaches_the_pod(ingress_env: Ing
     assert (status, "forged" in json.dumps(seen)) == (200, False)
 
 
-def test_old_haproxy_processes_are_limited_and_the_busiest_survives(ingress_env: IngressEnvironment) -> None:
+def test_frequent_edits_leave_few_processes_and_spare_other_namespaces(
+    ingress_env: IngressEnvironment,
+) -> None:
+    pod = ingress_env.pod("neighbor")
+    assert ingress_env.admin.post("/api/v1/namespaces", {"metadata": {"name": "other"}}).status == 201
+    ingress_env.create_service("neighbor", pod, namespace="other")
+    spec = {"rules": [{"host": "neighbor.example", "http": {"paths": [ingress_path("neighbor")]}}]}
+    neighbor = {"metadata": {"name": "neighbor"}, "spec": spec}
+    assert ingress_env.admin.post(f"{NETWORKING}/namespaces/other/ingresses", neighbor).status == 201
+    ingress_env.wait_for_response_from("neighbor.example", "/", "neighbor")
     ingress_env.create_service("edited", ingress_env.pod("edited"))
     publish(ingress_env, "edited", ingress_path("edited"))
     children = Path(f"/proc/{ingress_env.haproxy.pid}/task/{ingress_env.haproxy.pid}/children")
@@ -79,8 +90,8 @@ def test_old_haproxy_processes_are_limited_and_the_busiest_survives(ingress_env:
                 lambda edit=edit: f"'v{edit}'" in str(ingress_env.send_request("edited.example")),
                 f"edit {edit}",
             )
-            for _ in range(1 if edit else 5):
-                connection = stack.enter_context(contextlib.closing(ingress_env.connect("edited.example")))
+            for host in ["edited.example"] * 3 if edit else ["neighbor.example"]:
+                connection = stack.enter_context(contextlib.closing(ingress_env.connect(host)))
                 connection.putrequest("POST", "/")
                 connection.putheader("Content-Length", "1")
                 connection.endheaders()
@@ -116,3 +127,29 @@ def test_error_page_cannot_turn_a_denial_of_auth_url_into_access(ingress_env: In
     )
     eventually(lambda: ingress_env.send_request("private.example")[0] == 401, "the denial")
     assert private.received_requests == []
+
+
+def test_auth_snippet_cannot_remove_the_header_that_stops_loops(ingress_env: IngressEnvironment) -> None:
+    auth = ingress_env.pod("checker")
+    ingress_env.create_service("checked", ingress_env.pod("checked"))
+    snippet = 'proxy_set_header X_Kubeforge_Subrequest "";'
+    url = f"http://{auth.address}:8080/"
+    publish(ingress_env, "checked", ingress_path("checked"), auth_url=url, auth_snippet=snippet)
+    ingress_env.wait_for_response_from("checked.example", "/", "checked")
+    assert "x-kubeforge-subrequest" in str(auth.received_requests[-1]).lower()
+
+
+def test_service_that_uses_only_some_endpoints_gets_an_event(ingress_env: IngressEnvironment) -> None:
+    pod = ingress_env.pod("wide")
+    ingress_env.create_service("wide", pod)
+    # Nothing connects to these addresses. Each path has its own backend because of its cookie.
+    endpoints = [{"addresses": [f"10.93.{1 + number // 250}.{1 + number % 250}"]} for number in range(1000)]
+    slice_path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/wide"
+    assert ingress_env.admin.merge_patch(slice_path, {"endpoints": endpoints}).status == 200
+    paths = [ingress_path("wide", f"/{number}") for number in range(limits.NAMESPACE_SERVERS // 1000 + 1)]
+    spec = {"rules": [{"host": "wide.example", "http": {"paths": paths}}]}
+    ingress_env.create_ingress("many-paths", spec, **{f"{NGINX}affinity": "cookie"})
+    try:
+        eventually(lambda: "TooManyEndpoints" in ingress_env.events("wide"), "the Event")
+    finally:
+        ingress_env.admin.request("DELETE", f"{NETWORKING}/namespaces/default/ingresses/many-paths")

@@ -133,7 +133,6 @@ def _auth_service_backend(auth: ExternalAuth, rule_host: str) -> Backend:
         "X-Scheme": "$scheme",
         "X-Auth-Request-Redirect": auth.request_redirect,
         "X-Sent-From": "nginx-ingress-controller",
-        _SUBREQUEST_HEADER: "1",
         "Host": host,
     }
     tls = f" ssl verify none alpn http/1.1 sni str({host})" if auth.url.is_https else ""
@@ -149,6 +148,8 @@ def _auth_service_backend(auth: ExternalAuth, rule_host: str) -> Backend:
         f"http-request set-pathq {to_haproxy_log_format(auth.url.target)}",
         f"http-request set-method {auth.method}",
         *snippet_rules.request_header_rules(auth.headers),
+        # After the snippet, which also removes the other spellings of the headers that it sets.
+        f"http-request set-header {_SUBREQUEST_HEADER} 1",
         "http-reuse always",
         f"server auth 0.0.0.0:0{tls}",
     )

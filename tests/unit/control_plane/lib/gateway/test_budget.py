@@ -277,3 +277,25 @@ def test_names_of_shared_files_have_a_collision_resistant_hash() -> None:
     objects = gateways.ingress("x", "h", paths(1), rewrite_target="/$1"), *patterns_and_paths(1)
     names = [name for name in render(compile_objects(*objects)[0]) if name.startswith(("data-", "pattern-"))]
     assert len(names) == 2 and all(len(name.partition("-")[2]) * 4 >= 160 for name in names)
+
+
+def test_secrets_of_listeners_beyond_the_budget_are_not_watched() -> None:
+    def with_secrets(number: int, namespace: str = "default") -> Object:
+        references = ([{"name": f"s{number}-{n}-{m}"} for m in range(64)] for n in range(64))
+        listeners = (
+            listener(f"l{n}", 443, "HTTPS", hostname=f"h{n}.example", tls={"certificateRefs": refs})
+            for n, refs in enumerate(references)
+        )
+        return gateway(*listeners, name=f"g{number}", namespace=namespace)
+
+    cluster = gateways.cluster(with_secrets(0), with_secrets(1), with_secrets(2, "other"))
+    watched = {(key.namespace, key.name[:2]) for key in gateway_api.secrets_of(cluster.objects)}
+    assert watched == {("default", "s0"), ("other", "s2")}
+    verdicts = {name_of(item.gateway): str(item) for item in gateway_api.build_plan(cluster).gateways}
+    assert [name for name, text in verdicts.items() if "more than 5000 Secrets" in text] == ["g1"]
+
+
+def test_one_service_with_too_many_endpoints_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "NAMESPACE_SERVERS", 10)
+    plan, _ = compile_objects(gateways.ingress("x", "h", paths(1)), endpoints=20)
+    assert haproxy_config.server_caps(plan.backends) == {"default": 10}
