@@ -60,6 +60,16 @@ def test_egress_named_ports_are_resolved_per_destination_pod(policies: PolicyNod
     policies.assert_allowed_sources("pod-b", EVERYBODY, 8080)
 
 
+def test_long_port_list_is_written_once_for_all_peers(policies: PolicyNode) -> None:
+    peers = [{"podSelector": label_selector(app=name)} for name in ("a", "absent")]
+    ports = [{"port": number} for number in range(7080, 8082, 2)]
+    policies.apply_policy(podSelector=label_selector(app="b"), ingress=[{"from": peers, "ports": ports}])
+    eventually(lambda: not policies.can_reach("pod-a", "pod-b", 8081))
+    assert policies.can_reach("pod-a", "pod-b", 8080, timeout=10)
+    assert not policies.can_reach("far-c", "pod-b", 8080)
+    assert policies.policy_table().count(" 7082,") == 1
+
+
 def test_same_node_connection_needs_both_egress_and_ingress_allowed(policies: PolicyNode) -> None:
     policies.apply_policy("out", podSelector=label_selector(app="a"), policyTypes=["Egress"], egress=[{}])
     policies.apply_policy("in", podSelector=label_selector(app="b"))

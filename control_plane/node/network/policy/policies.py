@@ -94,6 +94,8 @@ Match = tuple[Family | None, str]
 _ANY: Final[list[Match]] = [(None, "")]
 #: A rule with more IP blocks than this matches them as one set.
 _MAX_INLINE_BLOCKS: Final = 8
+#: nft builds a new set for each repetition of a list of ports.
+_MAX_REPEATED_PORT_BYTES: Final = 4096
 
 
 class _ResourceUsage:
@@ -203,16 +205,25 @@ def _build_policy_chains(
     }
     usage.check(total_usage)
     total_usage.add(usage)
-    return {
-        name: tuple(
-            " ".join(filter(None, (peer, port, "accept")))
-            for peers, ports in rule_matches
-            for peer_family, peer in peers
-            for port_family, port in ports
-            if None in (peer_family, port_family) or peer_family == port_family
-        )
-        for name, rule_matches in matches_by_direction.items()
-    }
+    chains: dict[str, tuple[str, ...]] = {}
+    for name, rule_matches in matches_by_direction.items():
+        chains[name] = tuple(rule for peers, ports in rule_matches for rule in _rules(peers, ports, chains))
+    return chains
+
+
+def _rules(peers: list[Match], ports: list[Match], chains: dict[str, tuple[str, ...]]) -> list[str]:
+    """One rule for each peer and port. Many ports go into a chain instead, which is added to ``chains``."""
+    if len(peers) > 1 and len(peers) * sum(len(port) for _, port in ports) > _MAX_REPEATED_PORT_BYTES:
+        port_rules = tuple(f"{port} accept" for _, port in ports)
+        name = f"ports-{hashlib.sha256(repr(port_rules).encode()).hexdigest()[:40]}"
+        chains[name] = port_rules
+        return [f"{peer} jump {name}" for _, peer in peers]
+    return [
+        " ".join(filter(None, (peer, port, "accept")))
+        for peer_family, peer in peers
+        for port_family, port in ports
+        if None in (peer_family, port_family) or peer_family == port_family
+    ]
 
 
 def _peer_and_port_matches(
