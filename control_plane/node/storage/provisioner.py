@@ -293,7 +293,8 @@ class Provisioner:
         return None
 
     async def _update_pvc_capacity(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
-        status = {"capacity": {"storage": pvc_matching.pv_capacity(volume)}}
+        size = {"storage": pvc_matching.pv_capacity(volume)}
+        status = {"capacity": size, "allocatedResources": size}
         await self._client.patch(
             PERSISTENT_VOLUME_CLAIMS,
             meta.name_of(claim),

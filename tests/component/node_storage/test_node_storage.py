@@ -89,7 +89,11 @@ async def test_volume_is_provisioned_mounted_expanded_and_deleted_with_pvc(
         larger = {"spec": {"resources": {"requests": {"storage": "3Mi"}}}}
         await cluster.client.patch(PERSISTENT_VOLUME_CLAIMS, "data", larger, "default")
         await cluster.wait_for_object(
-            PERSISTENT_VOLUME_CLAIMS, "data", lambda obj: obj["status"]["capacity"]["storage"] == "3Mi"
+            PERSISTENT_VOLUME_CLAIMS,
+            "data",
+            lambda obj: (
+                obj["status"]["capacity"] == obj["status"].get("allocatedResources") == {"storage": "3Mi"}
+            ),
         )
 
         # What a pod still has is not taken from it.
