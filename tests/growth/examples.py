@@ -344,8 +344,9 @@ KUBELET_LIMITS = {
     r"\.imagePullSecrets$": limits.POD_REFERENCED_OBJECTS // 2,
 }
 
-#: The most items that the API server accepts, for the fields that have been tried.
-largest_accepted: dict[str, int] = {}
+#: The most items that the API server accepts, for the fields that have been tried. It accepts more PVC
+#: templates, but provisioning them all would take minutes.
+largest_accepted: dict[str, int] = {"StatefulSet.spec.volumeClaimTemplates": 500}
 
 
 def make_consistent(obj: dict) -> None:

@@ -63,7 +63,8 @@ def _lookup(table: Mapping[str, object], path: str, default=None):
 def grow(kind: str, sizes: Mapping[str, int]) -> dict:
     """Returns the example of a kind, with at least ``sizes[path]`` items in each of those fields."""
     obj, variants = {"kind": kind, **copy.deepcopy(examples.OBJECTS[kind])}, {}
-    for path, size in sizes.items():
+    # Nested fields come first, because their alternatives count towards the size of the outer list.
+    for path, size in sorted(sizes.items(), key=lambda item: -item[0].count(".")):
         if kind_of(path) == kind:
             _grow_field(obj, path, size, variants)
     examples.make_consistent(obj)
