@@ -20,10 +20,30 @@ _PARSING_ERRORS: Final = ("mapper_parsing_exception", "document_parsing_exceptio
 _IMMENSE_TERM: Final = "Document contains at least one immense term"
 _JSON_PARSER: Final = "com.fasterxml.jackson.core."
 _JSON_ERRORS: Final = ("json_parse_exception", "json_e_o_f_exception", "x_content_parse_exception")
-#: Mapping errors name the field. Only these fields have values that depend on the line.
-_ERROR_IN_LINE: Final = re.compile(
-    r"failed to parse(?:$| field \[(?:message|@timestamp|kubernetes\.labels)[].])"
+_CONFLICTING_FIELD: Final = re.compile(
+    r"(?:failed to parse field|object mapping for|Existing mapping for) \[([^]]+)](?: of type \[(\w+)])?"
 )
+_VALUE_PREVIEW: Final = re.compile(r"Preview of field's value: '(.+)'$", re.DOTALL)
+#: These fields have the same type in every document, so a conflict is an error of the index.
+_FIXED_FIELDS: Final = ("@timestamp", "host", "labels", "stream", "systemd", "kubernetes")
+
+
+def _is_conflict_in_line(reason: str, text: str) -> bool:
+    """Whether a mapping error is about a field that only some lines have, or about a value of this line."""
+    match = _CONFLICTING_FIELD.search(reason)
+    if not match:
+        return reason.endswith("failed to parse")
+    field, mapped_type = match.groups()
+    if field.startswith("kubernetes.labels."):
+        return True
+    if field == "message":
+        # A new index maps the message as a date if its first line looks like one, and then fits no other.
+        return mapped_type not in (None, "date")
+    if field.partition(".")[0] in _FIXED_FIELDS:
+        return False
+    # An ingest pipeline added the field, either from the line or from its own settings.
+    preview = _VALUE_PREVIEW.search(reason)
+    return f'{field.rpartition(".")[2]}"' in text or bool(preview and preview[1] in text)
 
 
 class _Item(msgspec.Struct):
@@ -41,7 +61,7 @@ class _Item(msgspec.Struct):
         if isinstance(cause, dict) and str(cause.get("reason")).startswith("Limit of "):
             return False
         if error.get("type") in _PARSING_ERRORS:
-            return bool(_ERROR_IN_LINE.search(reason))
+            return _is_conflict_in_line(reason, text)
         # The processors of an ingest pipeline quote the text that they cannot parse, except that for JSON.
         return (
             reason.startswith((_IMMENSE_TERM, _JSON_PARSER, f"unable to convert [{text}]"))

@@ -7,6 +7,7 @@ of Loki's pkg/validation and pkg/ingester.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import re
 from collections.abc import Sequence
 from typing import Final
@@ -42,6 +43,16 @@ def _within_stated_limits(batch: Sequence[records.Record], response: bytes) -> S
     return batch
 
 
+@dataclasses.dataclass
+class _Delivery:
+    """The progress of a batch: the ``parts`` that are left to send, and the lines rejected so far."""
+
+    batch: Sequence[records.Record]
+    parts: list[Sequence[records.Record]]
+    rejected_count: int = 0
+    reason: str = ""
+
+
 class Loki:
     """Pushes batches to Loki as JSON."""
 
@@ -50,6 +61,7 @@ class Loki:
         self._static_labels = {
             sanitize_label_name(name): value for name, value in settings.labels.items()
         } | {"node": node}
+        self._delivery = _Delivery((), [])
 
     def encode_batch(self, batch: Sequence[records.Record]) -> bytes:
         """Encodes a batch with one stream per label set."""
@@ -74,16 +86,19 @@ class Loki:
 
         Raises: the errors of ``interface.Backend``.
         """
-        rejected_count, reason = 0, ""
-        parts = [batch]
+        # A retry continues where it was interrupted. Starting over could exceed a rate limit every time.
+        if self._delivery.batch is not batch:
+            self._delivery = _Delivery(batch, [batch])
+        delivery = self._delivery
         # A response does not list all rejected lines, so halves are sent until each one is found.
         # Loki discards the lines that it already has.
-        while parts:
-            part = parts.pop()
+        while delivery.parts:
+            part = delivery.parts[-1]
             status, response = await self._http_client.post(
                 "/loki/api/v1/push", "application/json", self.encode_batch(part)
             )
             if status < 400:
+                delivery.parts.pop()
                 continue
             # Other labels than a pod's come from the settings, which the administrator can fix.
             has_pod_labels = any(record.source.labels for record in part)
@@ -91,13 +106,14 @@ class Loki:
                 has_pod_labels and _ERROR_IN_LABELS.search(response)
             ):
                 raise web.unavailable(status, response)
-            reason = web.response_excerpt(response)
+            delivery.reason = web.response_excerpt(response)
             remaining = _within_stated_limits(part, response) if len(part) > 1 else []
-            rejected_count += len(part) - len(remaining)
+            delivery.rejected_count += len(part) - len(remaining)
             middle = len(part) // 2 if len(remaining) == len(part) else 0
-            parts += filter(None, (remaining[middle:], remaining[:middle]))
-        if rejected_count:
-            raise interface.Rejected(rejected_count, reason)
+            delivery.parts[-1:] = filter(None, (remaining[middle:], remaining[:middle]))
+        self._delivery = _Delivery((), [])
+        if delivery.rejected_count:
+            raise interface.Rejected(delivery.rejected_count, delivery.reason)
 
     async def close(self) -> None:
         await self._http_client.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import ssl
 import types
 from collections.abc import AsyncIterator, Callable
@@ -386,3 +387,55 @@ async def test_long_lines_are_cut_between_characters(tmp_path, clock, character,
                 await sender.ship_batch()
     is_complete = "".join(server.texts) == text
     assert is_complete and max(len(piece.encode()) for piece in server.texts) <= lines.MAX_LINE_BYTES
+
+
+def parsing_error(reason: str) -> tuple[int, bytes]:
+    item = {"status": 400, "error": {"type": "mapper_parsing_exception", "reason": reason}}
+    return 200, json.dumps({"items": [{"create": item}]}).encode()
+
+
+_NOT_AN_OBJECT = "object mapping for [{}] tried to parse field [x] as object, but found a concrete value"
+_WRONG_TYPE = (
+    "failed to parse field [{}] of type [{}] in document with id 'a'. Preview of field's value: '{}'"
+)
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_dropped"),
+    [
+        pytest.param(_NOT_AN_OBJECT.format("kubernetes.labels.app"), True, id="pod-label"),
+        pytest.param(_NOT_AN_OBJECT.format("json.user"), True, id="json-object"),
+        pytest.param(_WRONG_TYPE.format("json.level", "long", "warn"), True, id="json-value"),
+        pytest.param(_WRONG_TYPE.format("status", "long", "ana"), True, id="extracted-value"),
+        pytest.param(_WRONG_TYPE.format("site", "long", "north"), False, id="set-by-the-pipeline"),
+        pytest.param(_WRONG_TYPE.format("host", "keyword", "{name=w1}"), False, id="our-field"),
+        pytest.param(_WRONG_TYPE.format("@timestamp", "long", "2026"), False, id="timestamp"),
+        pytest.param(_WRONG_TYPE.format("message", "date", "warn"), False, id="message-detected-as-date"),
+        pytest.param(_NOT_AN_OBJECT.format("message"), False, id="message-is-an-object"),
+    ],
+)
+async def test_mapping_conflict_drops_a_line_only_if_the_field_came_from_it(reason, is_dropped) -> None:
+    line = log_record('{"level":"warn","user":"ana","host":"db","message":"2026"}')
+    with contextlib.closing(log_stores.Elasticsearch()) as server:
+        server.fault = lambda: parsing_error(reason)
+        backend = elasticsearch.Elasticsearch(settings("elasticsearch", server.port), "w1")
+        with pytest.raises(interface.Rejected if is_dropped else interface.Unavailable):
+            await backend.send([line])
+        await backend.close()
+
+
+async def test_search_for_rejected_lines_continues_after_loki_limits_the_rate() -> None:
+    class LimitedLoki(log_stores.Loki):
+        def ingest(self, path: str, body: bytes) -> log_stores.Answer:
+            return super().ingest(path, body) if len(self.requests) % 5 else (429, b"rate limit exceeded")
+
+    batch = [log_record(str(number), number) for number in range(16)]
+    with contextlib.closing(LimitedLoki()) as server:
+        server.oldest = TIME + 10
+        backend = loki.Loki(settings("loki", server.port), "w1")
+        with pytest.raises(interface.Rejected) as raised:
+            for _ in range(20):
+                with contextlib.suppress(interface.Unavailable):
+                    await backend.send(batch)
+        await backend.close()
+    assert (raised.value.line_count, len(server.texts)) == (10, 6)
