@@ -31,10 +31,14 @@ _HEADER_NAME = r"authorization|cookie"
 #: A quote, which is escaped or doubled inside a JSON or YAML string.
 _QUOTE = r"""\\{0,7}+["']'?+"""
 _SEPARATOR = rf"(?:{_QUOTE})?+[ \t]{{0,9}}+(?:=>|:=|[:=])[ \t]{{0,9}}+\[?+"
-_QUOTED_VALUE = rf"(?P<quote>{_QUOTE})(?:(?!(?<!\\)(?P=quote)).)++"
+#: A value can contain its own quote: doubled in YAML and SQL, as '\'' in shells, or as an apostrophe.
+_QUOTED_VALUE = rf"(?P<quote>{_QUOTE})(?:(?P=quote){{2}}|'\\''|'(?=\w)|(?!(?<!\\)(?P=quote)).)++"
 #: Booleans, empty strings and the start of a JSON object are not secrets.
 _NO_SECRET = r"""(?!(?:true|false|null|""|'')(?:[\s,}]|$)|\{[\s"}])"""
-_BARE_VALUE = r"""(?:[^\s"\\]|\\++(?!"))++"""
+#: In `secret: password: x`, the first value ends in another name, whose value has to be masked with it.
+_NESTED_NAME = rf"(?:{_SECRET_NAME}){_SEPARATOR}(?:(?P<inner>{_QUOTE})(?:(?!(?<!\\)(?P=inner)).)*+)?+"
+_BARE_VALUE = rf"""(?:{_NESTED_NAME}|[^\s"\\]|\\++(?!"))++"""
+_QUOTED_NAME = rf"(?:{_SECRET_NAME}){_QUOTE}:"
 _IMAGE_DIGEST = re.compile(r"@sha\d{3}:")
 
 
@@ -57,6 +61,7 @@ _SECRET_PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], s
     (re.compile(r"\b[a-z0-9]{6}\.[a-z0-9]{16}\b"), MASK),  # a bootstrap token
     (re.compile(r"://[^\s\"]++"), _mask_url_user),
     (re.compile(r"([?&][\w.%-]{1,64}+=)(?!(?:true|false|\d{1,5})[\s\"&:])[^\s\"&]++"), rf"\g<1>{MASK}"),
+    (re.compile(r"(?i)(\bbearer )[\w+/=.~-]{16,}+"), rf"\g<1>{MASK}"),
     (re.compile(r"(--[\w-]{0,40}header=)[^\n\"]++"), rf"\g<1>{MASK}"),
     (
         re.compile(rf"(?i)((?:{_HEADER_NAME}){_SEPARATOR}){_NO_SECRET}(?:{_QUOTED_VALUE}|\S.*+)"),
@@ -65,11 +70,11 @@ _SECRET_PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], s
     (
         re.compile(
             rf"(?i)((?:{_SECRET_NAME}){_SEPARATOR}|--(?:\w{{1,20}}+-){{0,3}}(?:{_SECRET_NAME}) (?!-))"
-            rf"{_NO_SECRET}(?:{_QUOTED_VALUE}|{_BARE_VALUE})"
+            rf"{_NO_SECRET}"
+            rf"(?:(?!{_QUOTE}{_QUOTED_NAME}){_QUOTED_VALUE}|(?:{_QUOTE}(?={_QUOTED_NAME}))?{_BARE_VALUE})"
         ),
         rf"\g<1>\g<quote>{MASK}",
     ),
-    (re.compile(r"(?i)(\bbearer )[\w+/=.~-]{16,}+"), rf"\g<1>{MASK}"),
 )
 
 

@@ -170,7 +170,7 @@ def test_credentials_in_long_event_messages_are_masked(message: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "piece", ["eyJ-", "://", "://@", "--", "token ", "token=\\", "\\", "-----BEGIN ", "?a"]
+    "piece", ["eyJ-", "://", "://@", "--", "token ", "token=\\", "\\", "-----BEGIN ", "?a", "sig=", "sig='"]
 )
 def test_scrubbing_repetitive_text_costs_as_much_as_ordinary_text(piece: str) -> None:
     def cpu_seconds(text: str) -> float:
@@ -190,3 +190,23 @@ def test_support_bundle_redacts_termination_messages() -> None:
     status = {"containerStatuses": [{"lastState": {"terminated": {"exitCode": 1, "message": LEAK}}}]}
     (container,) = sources._without_termination_messages({"status": status})["status"]["containerStatuses"]
     assert container["lastState"]["terminated"] == {"exitCode": 1, "message": "REDACTED"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "cannot read the secret: password: {}",
+        "auth: password: {}",
+        'auth: password="two words {}"',
+        "credentials={{'password': '{}'}}",
+        "credentials: map[password: {}]",
+        "token: Bearer {}0123456789",
+        "password='it''s-{}'",
+        "password='it'\\''s-{}'",
+        "secret: Authorization: Basic {}",
+        "password='it's-{}'",
+        'secret: "password": "{}"',
+    ],
+)
+def test_masking_one_value_does_not_expose_the_next(text: str) -> None:
+    assert LEAK not in redaction.Scrubber([])(text.format(LEAK))
