@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -44,7 +45,13 @@ class ProjectIds:
             if found[name] and found[name] not in used:
                 ids[name] = found[name]
                 used.add(found[name])
-        self._save(ids)
+        try:
+            self._save(ids)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            # The driver must start, because only it can delete volumes. The next change writes the record.
+            self._ids = ids
 
     def get(self, name: str) -> int:
         """Returns a volume's project ID, or 0 if it has none."""
@@ -84,5 +91,5 @@ class ProjectIds:
         if ids:
             atomic_write.write(self._path, msgspec.json.encode(ids))
         else:
-            os.unlink(self._path)
+            Path(self._path).unlink(missing_ok=True)
         self._ids = ids

@@ -6,11 +6,13 @@ The kernel's two calls are simulated, because many kernels are built without pro
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 from pathlib import Path
 
 import pytest
 
+from control_plane.lib.files import atomic_write
 from control_plane.node.storage import copies, project_quota
 from control_plane.node.storage.directories import VolumeDirectories
 
@@ -85,3 +87,17 @@ async def test_clone_keeps_its_quota_and_nothing_is_left_after_the_last_volume(r
     for name in disk.volume_names():
         await disk.remove(name)
     assert list(root.iterdir()) == [] and not any(LIMITS.values())
+
+
+async def test_driver_starts_on_a_full_disk_after_an_upgrade(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write_to_full_disk(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    disk = VolumeDirectories(str(root))
+    disk.create_volume("pvc-a", MEBI)
+    (root / ".project-ids.json").unlink()
+    monkeypatch.setattr(atomic_write, "write", write_to_full_disk)
+    await VolumeDirectories(str(root)).remove("pvc-a")
+    assert not any(LIMITS.values())
