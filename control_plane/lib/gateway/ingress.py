@@ -12,108 +12,39 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterable, Iterator, Sequence
-from urllib.parse import quote
+from collections.abc import Iterator
 
 import msgspec
 
-from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, name_of, namespace_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, key_of, name_of, namespace_of, uid_of
 from control_plane.lib.gateway import (
-    budget,
     closed_paths,
     ingress_backends,
-    ingress_budget,
     ingress_classes,
+    ingress_paths,
+    ingress_selection,
     ingress_tls,
     limits,
 )
 from control_plane.lib.gateway import hosts as host_names
-from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.ingress_backends import RESTRICTION_REASON
+from control_plane.lib.gateway.ingress_selection import LEGACY_CLASS_ANNOTATION as LEGACY_CLASS_ANNOTATION
+from control_plane.lib.gateway.ingress_selection import Cluster as Cluster
+from control_plane.lib.gateway.ingress_selection import all_secrets as all_secrets
+from control_plane.lib.gateway.ingress_selection import ingress_class_name as ingress_class_name
+from control_plane.lib.gateway.ingress_selection import managed_ingresses as managed_ingresses
+from control_plane.lib.gateway.ingress_selection import referenced_secrets as referenced_secrets
 from control_plane.lib.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site, certificate_name
-from control_plane.lib.gateway.nginx import directives, options, paths
+from control_plane.lib.gateway.nginx import directives, options
 
 log = logging.getLogger(__name__)
 
 CONTROLLER = ingress_classes.CONTROLLER
 CLASS = "kubeforge"
-LEGACY_CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 NGINX = "nginx"
 ALSO_SERVES = ingress_classes.ALSO_SERVES
 REDIRECT = ingress_tls.REDIRECT
 NO_ENDPOINTS_BACKEND = ingress_backends.NO_ENDPOINTS_BACKEND
-_USUAL_PATH_BYTES = 1024
-_PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
-
-
-class Cluster(msgspec.Struct, frozen=True):
-    """The API objects from which Ingresses are compiled.
-
-    ``rejected`` has the UIDs of the Ingresses that must not be served. The protected ones fail closed.
-    """
-
-    ingresses: tuple[Object, ...]
-    classes: tuple[Object, ...]
-    services: dict[ObjectKey, Object]
-    secrets: dict[ObjectKey, Object]
-    slices_of: SlicesOf
-    rejected: frozenset[str] = frozenset()
-
-
-def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
-    """The Ingresses of this controller's classes, the oldest first."""
-    names = ingress_classes.read(classes).served
-    managed_ingresses = [ingress for ingress in ingresses if ingress_class_name(ingress) in names]
-    return sorted(
-        managed_ingresses, key=lambda item: (str(item["metadata"].get("creationTimestamp")), key_of(item))
-    )
-
-
-def ingress_class_name(ingress: Object) -> str:
-    spec = ingress.get("spec") or {}
-    return str(spec.get("ingressClassName") or annotations_of(ingress).get(LEGACY_CLASS_ANNOTATION) or "")
-
-
-def referenced_secrets(ingress: Object) -> list[ObjectKey]:
-    """The Secrets with its certificates and passwords."""
-    namespace = ingress["metadata"]["namespace"]
-    tls = (ingress.get("spec") or {}).get("tls") or ()
-    names = dict.fromkeys(entry["secretName"] for entry in tls if entry.get("secretName"))
-    for get_secret_name in (options.basic_auth_secret_name, options.client_ca_secret_name):
-        if name := get_secret_name(annotations_of(ingress), namespace):
-            names[name] = None
-    return [] if _exceeded_limit(ingress) else [ObjectKey(namespace, name) for name in names]
-
-
-def all_secrets(ingresses: Iterable[Object], classes: Sequence[Object]) -> set[ObjectKey]:
-    """The Secrets of this controller's Ingresses, and the default certificate."""
-    managed = managed_ingresses(ingresses, classes)
-    refusals = _over_secret_budget(managed)
-    keys = {key for item in managed if key_of(item) not in refusals for key in referenced_secrets(item)}
-    default = ingress_classes.read(classes).default_certificate
-    return keys | {default} if default else keys
-
-
-def _over_secret_budget(ingresses: Iterable[Object]) -> dict[ObjectKey, str]:
-    demands = (
-        budget.Demand(key_of(item), namespace_of(item), 0, dict.fromkeys(referenced_secrets(item), 1))
-        for item in ingresses
-    )
-    return budget.over_budget(demands, budget.secret_budget())
-
-
-def _exceeded_limit(ingress: Object) -> str:
-    """The limit that an Ingress exceeds, or "" if there is none."""
-    spec = ingress.get("spec") or {}
-    rules, tls = spec.get("rules") or (), spec.get("tls") or ()
-    count = sum(len((rule.get("http") or {}).get("paths") or ()) for rule in rules)
-    if len(rules) + count + sum(len(entry.get("hosts") or rules) for entry in tls) > limits.INGRESS_ENTRIES:
-        return f"{limits.INGRESS_ENTRIES} rules, paths and TLS hosts"
-    if len({entry.get("secretName") for entry in tls}) > limits.INGRESS_SECRETS:
-        return f"{limits.INGRESS_SECRETS} Secrets"
-    if len(annotations_of(ingress)) > limits.INGRESS_ANNOTATIONS:
-        return f"{limits.INGRESS_ANNOTATIONS} annotations"
-    return ""
 
 
 def _rule_hosts(ingress: Object) -> list[str]:
@@ -132,35 +63,14 @@ def _path_key(ingress: Object, host: str, path: Object) -> tuple[str, ...]:
     return namespace_of(ingress), host, str(path.get("path") or "/"), str(path.get("pathType"))
 
 
-def _needs_regex(opts: options.Options, path: Object) -> bool:
-    return opts.use_regex or opts.rewrite not in ("", path.get("path") or "/")
-
-
 def compile_ingresses(cluster: Cluster) -> Plan:
     """Compiles all Ingresses. If some fail unexpectedly, it starts over with those rejected."""
-    cluster, errors = _apply_budget(cluster)
+    cluster, errors = ingress_selection.apply_budget(cluster)
     while True:
         error_count = len(errors)
         compiled_plan = _Planner(cluster, errors).build_plan()
         if len(errors) == error_count:
             return msgspec.structs.replace(compiled_plan, faults=(*compiled_plan.faults, *errors.values()))
-
-
-def _apply_budget(cluster: Cluster) -> tuple[Cluster, dict[ObjectKey, Fault]]:
-    """Returns the objects to compile, and the errors of the Ingresses that exceed a budget."""
-    ingresses = managed_ingresses(cluster.ingresses, cluster.classes)
-    too_large = {key_of(item) for item in ingresses if _exceeded_limit(item)}
-    refusals = _over_secret_budget(ingresses)
-    admission = ingress_budget.admit(ingresses, cluster.secrets, too_large | refusals.keys())
-    refusals, closed_namespaces = refusals | admission.refusals, admission.closed_namespaces
-    closed_reason = "its namespace is far over its budget, with Ingresses that restrict access; remove some"
-    errors = {
-        key_of(item): Fault(item, "Refused", f"not served: {refusals.get(key_of(item), closed_reason)}")
-        for item in ingresses
-        if key_of(item) in refusals or namespace_of(item) in closed_namespaces
-    }
-    remaining = tuple(item for item in ingresses if namespace_of(item) not in closed_namespaces)
-    return msgspec.structs.replace(cluster, ingresses=remaining), errors
 
 
 class _Planner:
@@ -188,17 +98,15 @@ class _Planner:
         self._host_by_alias: dict[str, str] = {}
         self._host_owners: dict[str, str] = {}
         """By host, the namespace of its oldest Ingress."""
-        self._regex_hosts: set[tuple[str, str]] = set()
-        self._backtracking_patterns: dict[str, str] = {}
         self._canaries: dict[tuple[str, ...], tuple[Object, options.Options, Object]] = {}
         self._canary_rules: list[str] = []
-        self._newest_regex_ingresses: dict[str, Object] = {}
+        self._path_reader = ingress_paths.PathReader(self._backend_builder, self._problems)
 
     def build_plan(self) -> Plan:
         admitted_ingresses = []
         for ingress in managed_ingresses(self._cluster.ingresses, self._cluster.classes):
             with self._isolate_errors(ingress):
-                if exceeded_limit := _exceeded_limit(ingress):
+                if exceeded_limit := ingress_selection.exceeded_limit(ingress):
                     self._add_problem(ingress, "Refused", f"not served: it has more than {exceeded_limit}")
                 if (
                     exceeded_limit
@@ -225,7 +133,7 @@ class _Planner:
         default = self._certificate_selector.default_secret_key
         header_bytes = max((opts.header_bytes for _, opts in admitted_ingresses), default=0)
         sites = {site.host: site for site in self._build_sites()}
-        self._report_short_paths(sites.values())
+        self._path_reader.report_short_paths(sites.values())
         for alias, host in self._host_by_alias.items():
             if host in sites:
                 sites[alias] = msgspec.structs.replace(sites[host], host=alias, alias_of=host)
@@ -289,17 +197,6 @@ class _Planner:
                     self._passthrough_backend(host),
                 )
 
-    def _report_short_paths(self, sites: Iterable[Site]) -> None:
-        guarded = {name for name, backend in self._output.backends.items() if backend.is_guarded}
-        for site in sites:
-            ingress = self._newest_regex_ingresses.get(site.host)
-            if ingress and (length := paths.max_path_length(site, guarded)) < _USUAL_PATH_BYTES:
-                message = (
-                    f"paths of more than {length} bytes get 414 on host {site.host}, because its regular "
-                    "expressions are expensive to match; use fewer, or fewer repetitions in each"
-                )
-                self._add_problem(ingress, "ExpensivePatterns", message)
-
     def _passthrough_backend(self, host: str) -> str:
         ingress, backend = self._passthrough_by_host.get(host, ({}, ""))
         if backend and host in self._restricted_hosts:
@@ -325,8 +222,8 @@ class _Planner:
                 canary = (ingress, opts, path)
                 if self._canaries.setdefault(_path_key(ingress, host, path), canary) is not canary:
                     self._add_problem(ingress, "Conflict", f"a path of host {host} already has a canary")
-            elif _needs_regex(opts, path):
-                self._regex_hosts.add((namespace_of(ingress), host))
+            elif ingress_paths.needs_regex(opts, path):
+                self._path_reader.regex_hosts.add((namespace_of(ingress), host))
         if opts.canary and (ingress.get("spec") or {}).get("defaultBackend"):
             self._add_problem(ingress, "Unsupported", "the defaultBackend of a canary is ignored")
         return opts
@@ -339,8 +236,8 @@ class _Planner:
         self._rejected_ingresses.add(key_of(ingress))
         self._backend_builder.fail_closed(ingress, _rule_hosts(ingress) if protection.restricts_hosts else ())
         for host, path in _iter_host_paths(ingress):
-            if _needs_regex(protection.chosen, path):
-                self._regex_hosts.add((namespace_of(ingress), host))
+            if ingress_paths.needs_regex(protection.chosen, path):
+                self._path_reader.regex_hosts.add((namespace_of(ingress), host))
         return msgspec.structs.replace(protection.chosen, app_root="", www_redirect=False, header_bytes=0)
 
     def _add_ingress(self, ingress: Object, opts: options.Options) -> None:
@@ -440,7 +337,13 @@ class _Planner:
         return True
 
     def _add_path(self, ingress: Object, path: Object, location: directives.Location) -> None:
-        route = self._route_for_path(ingress, path, location)
+        route = self._path_reader.route_for_path(
+            ingress,
+            path,
+            location,
+            is_rejected=key_of(ingress) in self._rejected_ingresses,
+            is_nginx=self._uses_nginx_semantics(ingress),
+        )
         if route is None:
             return
         routes = self._routes[location.host]
@@ -452,58 +355,6 @@ class _Planner:
             ingress, path, msgspec.structs.replace(location, pattern=route.pattern)
         )
         routes[route.path, route.is_prefix] = msgspec.structs.replace(route, backend=target)
-
-    def _route_for_path(self, ingress: Object, path: Object, location: directives.Location) -> Route | None:
-        """Return what a path matches. The route has a backend only if it fails closed."""
-        text, opts = quote(location.path, safe=_PRINTABLE), location.options
-        # The path may also be written as a pattern, on a line with a host and a backend.
-        is_too_long = (
-            len(text) > limits.PATH_BYTES or len(paths.literal_pattern(text)) > limits.MAP_LINE_BYTES - 1024
-        )
-        is_invalid = is_too_long or not text.startswith("/")
-        if is_invalid:
-            rule = f"start with / and have at most {limits.PATH_BYTES} bytes when percent-encoded"
-            self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: it must {rule}")
-        is_impl_specific = path.get("pathType") == "ImplementationSpecific"
-        is_denied = self._backend_builder.is_denied(ingress, location.host)
-        is_guarded = is_denied or opts.restricts_path_access
-        is_regex = _needs_regex(opts, path) or (
-            is_impl_specific and (namespace_of(ingress), location.host) in self._regex_hosts
-        )
-        if is_invalid and not is_guarded:
-            return None
-        if is_invalid or key_of(ingress) in self._rejected_ingresses:
-            self._output.add_backend(FORBIDDEN)
-            return closed_paths.forbidden_route(text, str(path.get("pathType")), is_regex=is_regex)
-        if is_regex:
-            return self._regex_route(ingress, location, text, is_guarded=is_guarded)
-        if path.get("pathType") == "Exact":
-            return Route(text, False, "")
-        if is_denied and is_impl_specific:
-            # Other controllers read this as a regular expression or a glob.
-            text = closed_paths.literal_path_prefix(text)
-        is_string_prefix = is_impl_specific and (self._uses_nginx_semantics(ingress) or bool(opts.access))
-        return Route(text if is_string_prefix else text.rstrip("/") + "/", True, "")
-
-    def _regex_route(
-        self, ingress: Object, location: directives.Location, text: str, *, is_guarded: bool
-    ) -> Route | None:
-        try:
-            pattern = paths.validate_pattern(location.path)
-            if is_guarded and paths.can_exceed_step_limit(pattern):
-                # `paths.regex_map_lines` also combines these patterns into one.
-                combined_pattern = f"{self._backtracking_patterns.get(location.host, '')}|{location.path}"
-                paths.validate_pattern(combined_pattern)
-                self._backtracking_patterns[location.host] = combined_pattern
-        except ValueError as error:
-            if not is_guarded:
-                self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: {error}")
-                return None
-            prefix = paths.literal_prefix_pattern(text)
-            self._add_problem(ingress, "InvalidPath", f"requests below {prefix[:60]} get 403: {error}")
-            return Route(text, True, self._output.add_backend(FORBIDDEN), prefix)
-        self._newest_regex_ingresses[location.host] = ingress
-        return Route(text, True, "", pattern)
 
     def _resolve_path_backend(self, ingress: Object, path: Object, location: directives.Location) -> str:
         """Return the backend of a path, and add its canary, which inherits the path's annotations."""
