@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from control_plane.node.kubelet.volumes.block_devices import BlockDevices
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote.volumes import RemoteVolumes
 
@@ -111,6 +112,61 @@ def test_iscsi_disk_is_formatted_once_and_logged_out_after_last_pod(node: Node, 
     assert not iscsi_sessions()
     assert (node.start("third", target.volume()) / "file").read_text() == "kept"
     node.end("third")
+
+
+def test_read_only_iscsi_disk_is_not_changed(node: Node, target: Target) -> None:
+    disk = Path(f"/run/disk{target.number}")
+    with pytest.raises(VolumeError, match="unformatted disk"):
+        node.start("early", target.volume(), read_only=True)
+    node.end("early")
+    assert not disk.read_bytes().strip(b"\0")
+    (node.start("writer", target.volume()) / "file").write_text("kept")
+    node.end("writer")
+    content = disk.read_bytes()
+    assert (node.start("reader", target.volume(), read_only=True) / "file").read_text() == "kept"
+    node.end("reader")
+    assert disk.read_bytes() == content
+
+
+def test_writer_that_follows_a_reader_can_write_but_the_reader_cannot(node: Node, target: Target) -> None:
+    node.start("first", target.volume())
+    node.end("first")
+    reader = node.start("reader", target.volume(), read_only=True)
+    (node.start("writer", target.volume()) / "file").write_text("new")
+    with pytest.raises(OSError, match="Read-only"):
+        (reader / "file").write_text("other")
+    node.end("reader")
+    node.end("writer")
+
+
+def test_iscsi_disk_is_not_detached_while_it_is_mounted_elsewhere(
+    node: Node, target: Target, tmp_path: Path
+) -> None:
+    (tmp_path / "rescue").mkdir()
+    run("mount", "--bind", node.start("pod", target.volume()), tmp_path / "rescue")
+    with pytest.raises(VolumeError, match="still mounted by other references"):
+        node.end("pod")
+    assert iscsi_sessions()
+    run("umount", tmp_path / "rescue")
+    node.end("pod")
+
+
+def test_block_device_is_held_open_and_upstreams_loop_device_is_removed(node: Node, target: Target) -> None:
+    device, devices = node.start("pod", target.volume(), device=True), BlockDevices(str(node.root))
+    upstream_map = node.root / "plugins/kubernetes.io/iscsi/volumeDevices/iface-default/disk/pod"
+    upstream_map.parent.mkdir(parents=True)
+    upstream_map.touch()
+    run("mount", "--bind", device, upstream_map)
+    run("losetup", "--find", upstream_map)
+
+    def is_open() -> bool:
+        return any(descriptor.resolve() == device for descriptor in Path("/proc/self/fd").iterdir())
+
+    asyncio.run(devices.hold("pod", "kubernetes.io/iscsi", "data", str(device)))
+    assert is_open()
+    asyncio.run(devices.release("pod"))
+    assert not is_open() and not run("losetup", "--all") and not upstream_map.exists()
+    node.end("pod")
 
 
 def test_iscsi_chap_login_works_and_leaves_no_passwords_on_node(node: Node, target: Target) -> None:

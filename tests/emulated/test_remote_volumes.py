@@ -11,7 +11,7 @@ import pytest
 from tests.emulated import emulated_machine
 
 _PROGRAMS = ("exportfs", "iscsid", "tgtd", "multipathd", "udevadm")
-_MODULES = ("nfsd", "nfsv4", "iscsi_tcp", "sd_mod", "ext4", "crc32c_generic", "dm_multipath")
+_MODULES = ("nfsd", "nfsv4", "iscsi_tcp", "sd_mod", "ext4", "crc32c_generic", "dm_multipath", "loop")
 #: What systemd would start. Both servers are on the machine's own loopback.
 _SERVICES = """
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
