@@ -12,10 +12,10 @@ from kubeforge.stages import admin_host, limited_runs
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import webhook_cleanup as webhooks
 from kubeforge.stages.builtin_objects import drain
-from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
+from kubeforge.stages.bundle import python_dependencies, release, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.context import Context, Outcome, update_outcome
-from kubeforge.stages.converge import ansible
+from kubeforge.stages.converge import ansible, firewall
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import checks, kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
@@ -132,6 +132,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         departing=early_removals,
         departing_last=late_removals,
     )
+    _warn_about_firewalls(context, outcome, fingerprint)
     pending_changes = software.prepare_software_changes(
         inventory, facts_by_name, context.state, lambda text: context.reporter.step("", text)
     )
@@ -153,6 +154,19 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         software=pending_changes,
         webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state),
     )
+
+
+def _warn_about_firewalls(context: Context, outcome: Outcome, fingerprint: identity.Fingerprint) -> None:
+    """Name the rules that keep clients out of the machines that this run installs or upgrades."""
+    releases, current = upgrade.machine_releases(outcome.facts, fingerprint), release.release_name()
+    machines = [
+        machine
+        for machine in outcome.inventory.machines
+        if releases.get(machine.name) != current
+        and (context.scope.limit is None or machine.name in context.scope.limit)
+    ]
+    for warning in firewall.grouped_lockout_warnings(outcome.inventory, context.state, machines):
+        context.reporter.note(f"warning: {warning}")
 
 
 def ensure_pki(context: Context, outcome: Outcome) -> Outcome:

@@ -6,19 +6,21 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from concurrent import futures
 from typing import Any
 
 import msgspec
 
 from kubeforge import resources
 from kubeforge.config import bgp, gateway, monitoring, network_plugins, schema
-from kubeforge.inventory import clouds, members, model
+from kubeforge.inventory import clouds, connection, members, model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
 CONFIGURATION_PATH = "/etc/kubeforge/firewall.json"
 PROGRAM_PATH = "/etc/kubeforge/firewall.py"
+_NO_PYTHON = "its own firewall rules were not checked, because it has no Python yet"
 _FROM_MACHINES, _FROM_MACHINES_AND_PODS = ("machines",), ("machines", "pods")
 _PLUGIN_PORTS = {
     "flannel": ("udp 8472",),
@@ -212,8 +214,28 @@ def lockout_warnings(
     script = (
         'PATH="$PATH:/usr/sbin:/sbin"; if command -v python3 >/dev/null; '
         f"then python3 -IS -c {shlex.quote(loader)} - check; "
-        "else echo 'its own firewall rules were not checked, because it has no Python yet'; fi"
+        f"else echo {shlex.quote(_NO_PYTHON)}; fi"
     )
     stdin = b"\n".join(map(msgspec.json.encode, (source, configuration))).decode()
     with ssh.connect(machine, state.known_hosts) as client:
         return ssh.run_as_root(client, machine, script, stdin).splitlines()
+
+
+def grouped_lockout_warnings(
+    inventory: model.Inventory, state: states.ClusterState, machines: Sequence[model.Machine]
+) -> list[str]:
+    """Return each of the `lockout_warnings` once, after the names of its machines."""
+
+    def check(machine: model.Machine) -> list[str]:
+        try:
+            # A fresh minimal image has no Python, and then neither ufw nor firewalld.
+            return [text for text in lockout_warnings(inventory, state, machine) if text != _NO_PYTHON]
+        except ssh.Unreachable as error:
+            return [f"its own firewall rules could not be checked ({error})"]
+
+    names_by_warning: dict[str, list[str]] = {}
+    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
+        for machine, warnings in zip(machines, pool.map(check, machines), strict=True):
+            for warning in warnings:
+                names_by_warning.setdefault(warning, []).append(machine.name)
+    return [f"{', '.join(names)}: {warning}" for warning, names in names_by_warning.items()]

@@ -39,7 +39,15 @@ _CATCH_ALL = re.compile(
 )
 _DENY_TARGETS = re.compile(r"DROP|REJECT|ufw6?-after-logging-\w+")
 """ufw logs every packet that gets as far as its logging chain as blocked."""
-_GENERATED_CHAIN_PREFIXES = ("KUBE", "cali-", "CILIUM", "CNI-", "DOCKER")
+_KUBERNETES_CHAINS = (
+    *("FIREWALL", "SERVICES", "EXTERNAL-SERVICES", "NODEPORTS", "NODE-PORT", "FORWARD"),
+    *("PROXY-", "IPVS-", "SOURCE-RANGES-", "ROUTER-"),
+)
+"""Listed one by one, because administrators also give their own chains names such as KUBE-API."""
+_GENERATED_CHAIN_PREFIXES = (
+    *(f"KUBE-{name}" for name in _KUBERNETES_CHAINS),
+    *(PREFIX, "cali-", "CILIUM", "CNI-", "DOCKER"),
+)
 _GENERATED_ZONES = ("docker", "libvirt", "nm-shared", "kubeforge-")
 _PASSING_TARGETS = ("", "LOG", "NFLOG", "MARK", "CONNMARK", "SET", "TCPMSS", "AUDIT")
 _SOURCE_OPTIONS = ("-s", "-i", "--src-range", "--match-set", "--mac-source")
@@ -210,6 +218,38 @@ def _condition_holds(option: str, value: str, wanted: Rule) -> bool | None:
     return True if option in ("-m", "--comment") else None
 
 
+def _evaluate(conditions: list[tuple[bool, str, str]], wanted: Rule) -> set[bool | None]:
+    return {
+        None if (holds := _condition_holds(option, value, wanted)) is None else holds != is_negated
+        for is_negated, option, value in conditions
+    }
+
+
+def accepts_everyone(chains: Chains, wanted: Rule, chain: str = "INPUT") -> bool | None:
+    """Return the administrator's verdict on a port for sources that no rule names, or None without one."""
+    for text in chains[chain]:
+        conditions, target = _parse_rule(text)
+        results = _evaluate(conditions, wanted)
+        if False in results or target.startswith(_GENERATED_CHAIN_PREFIXES):
+            continue
+        if target == "RETURN":
+            break
+        if None in results:
+            continue
+        if target in ("ACCEPT", "DROP", "REJECT"):
+            return target == "ACCEPT"
+        if target in chains and (verdict := accepts_everyone(chains, wanted, target)) is not None:
+            return verdict
+    return None
+
+
+def _spares_some_sources(conditions: list[tuple[bool, str, str]]) -> bool:
+    """Return whether a rule applies to all sources but some. `-s 10.0.0.0/8 ! -i eth1` names only some."""
+    return not any(option == "-s" and not is_negated for is_negated, option, _ in conditions) and any(
+        is_negated and option in _SOURCE_OPTIONS and value != "lo" for is_negated, option, value in conditions
+    )
+
+
 def restricting_rule(chains: Chains, wanted: Rule, chain: str = "INPUT", *, for_some: bool = False) -> str:
     """Return a rule that may limit a public port to certain sources, or "" if there is provably none.
 
@@ -220,10 +260,7 @@ def restricting_rule(chains: Chains, wanted: Rule, chain: str = "INPUT", *, for_
         conditions, target = _parse_rule(text)
         if target.startswith(_GENERATED_CHAIN_PREFIXES) or "kubeforge-" in target or '"cali:' in text:
             continue
-        results = {
-            None if (holds := _condition_holds(option, value, wanted)) is None else holds != is_negated
-            for is_negated, option, value in conditions
-        }
+        results = _evaluate(conditions, wanted)
         if False in results or target in _PASSING_TARGETS:
             continue
         is_certain = None not in results
@@ -237,10 +274,7 @@ def restricting_rule(chains: Chains, wanted: Rule, chain: str = "INPUT", *, for_
             has_exceptions = True
         elif target in ("DROP", "REJECT"):
             # Denying some sources limits nothing. Denying all but some does, and so does denying the port.
-            spares_some = any(
-                is_negated and option in _SOURCE_OPTIONS and value != "lo"
-                for is_negated, option, value in conditions
-            )
+            spares_some = _spares_some_sources(conditions)
             if spares_some or (is_certain and (has_exceptions or ("--dport" in text and not for_some))):
                 return f"-A {chain} {text}"
         elif is_for_some:
@@ -594,6 +628,14 @@ def warnings(configuration: Configuration, directory: Path) -> Iterator[str]:
     )
     if not denies:
         reasons = {ports: text for ports, text in reasons.items() if re.search("-j (DROP|REJECT)", text)}
+    used_tables = [
+        tables.get(program)
+        for version, program in IPTABLES.items()
+        if configuration.for_ip_version(version).rules
+    ]
+    for rule in configuration.public_rules:
+        if all(chains and accepts_everyone(chains, rule) for chains in used_tables):
+            reasons.pop(rule.ports, "")
     if is_firewalld_running := _is_firewalld_running():
         reasons |= read_firewalld_restrictions(configuration)
     for rule in configuration.public_rules:

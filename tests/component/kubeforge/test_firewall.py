@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import datetime
 import os
 import shutil
 import signal
@@ -16,8 +17,13 @@ import msgspec
 import pytest
 import yaml
 
+from kubeforge import progress
 from kubeforge.inventory import load
+from kubeforge.stages import preparation
+from kubeforge.stages.context import Context, Outcome
 from kubeforge.stages.plan import stage as plan
+from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
 from tests.component.netns import Namespace, Namespaces, query_server
 from tests.ssh_server import SshServer
@@ -248,12 +254,14 @@ _RESTRICTIONS = (
     [f"-A INPUT {_OFFICE} -j ACCEPT"],
     [f"-A INPUT {_OFFICE} -j RETURN"],
     ["-A INPUT -i wg0 -j ACCEPT"],
+    ["-A INPUT ! -i eth0 -j ACCEPT"],
     ["-A INPUT -m iprange --src-range 203.0.113.1-203.0.113.9 -j ACCEPT"],
     ["-N office", "-A office -j ACCEPT", f"-A INPUT {_OFFICE} -g office"],
     ["-N api", f"-A api {_OFFICE} -j ACCEPT", "-A INPUT -p tcp --dport 6443 -j api"],
     ["-N api", f"-A api ! {_OFFICE} -j RETURN", "-A api -j ACCEPT", "-A INPUT -j api"],
     ["-N api", f"-A api {_OFFICE} -j RETURN", f"-A api {_REJECT}", "-A INPUT -p tcp --dport 6443 -j api"],
     [f"-A INPUT ! {_OFFICE} {_REJECT}"],
+    ["-N KUBE-API", f"-A KUBE-API {_OFFICE} -j ACCEPT", "-A INPUT -p tcp --dport 6443 -j KUBE-API"],
 )
 
 
@@ -286,6 +294,13 @@ def test_api_port_stays_public_beside_rules_that_cannot_restrict_it(machines):
         f"-A INPUT {_OFFICE} -p udp -j ACCEPT",
         f"-A INPUT {_OFFICE} -p tcp -m multiport --dports 22,6444:7000 -j ACCEPT",
         "-A INPUT -s 192.0.2.66 -j DROP",
+        "-N f2b-recidive",
+        "-A f2b-recidive -s 192.0.2.67 -j REJECT",
+        "-A f2b-recidive -j RETURN",
+        "-A INPUT -p tcp -j f2b-recidive",
+        "-N KUBE-NODEPORTS",
+        "-A KUBE-NODEPORTS -m mark --mark 0x4000/0x4000 -j ACCEPT",
+        "-A INPUT -j KUBE-NODEPORTS",
     )
     deny_by_default(machines)
     assert machines.firewall("check") == machines.firewall("start") == ""
@@ -355,6 +370,35 @@ def test_ufw_rule_for_one_source_restricts_the_api_port(machines, tmp_path):
     assert "ufw-user-input -s 203.0.113.7/32" in machines.firewall("start")
     assert reachable_addresses(machines.cloud, "198.51.100.1", "fd00:9::1", port=6443) == []
     assert machines.open_ports(machines.pod) == [22, 6443, 10250]
+    ufw("allow 6443/tcp")
+    assert machines.firewall("start") == "", "the administrator has followed the warning"
+    assert reachable_addresses(machines.cloud, "198.51.100.1", port=6443)
+
+
+def test_blocking_spoofed_sources_does_not_restrict_the_api_port(machines):
+    machines.iptables("-A INPUT -s 100.64.0.0/10 ! -i vpn0 -j DROP")
+    deny_by_default(machines)
+    assert machines.firewall("start") == ""
+    assert public_families(machines) == ["iptables", "ip6tables"]
+
+
+def test_up_warns_about_a_lockout_on_machines_that_it_installs_or_upgrades(machines, tmp_path, monkeypatch):
+    machines.iptables(f"-A INPUT {_OFFICE} -j ACCEPT", "-P INPUT DROP")
+    inventory = load.load(_ROLE.parents[1] / "inventories/single.yml")
+    notes: list[str] = []
+    reporter = progress.SilentReporter()
+    monkeypatch.setattr(reporter, "note", notes.append)
+    with contextlib.closing(SshServer({}, login=f"ip netns exec {machines.node.name} {{}}")) as server:
+        variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
+        machine = msgspec.structs.replace(inventory.machines[0], address="10.9.0.1", variables=variables)
+        settings = msgspec.structs.replace(inventory.settings, provider="none")
+        inventory = msgspec.structs.replace(inventory, machines=(machine,), settings=settings)
+        monkeypatch.setattr(preflight, "run", lambda *_: {machine.name: facts.Facts()})
+        state = states.ClusterState(tmp_path / "state")
+        state.create_directory()
+        context = Context(state=state, reporter=reporter, now=datetime.datetime.now(datetime.UTC))
+        preparation.check_machines(context, Outcome(inventory=inventory))
+    assert notes and notes[0].startswith(f"warning: {machine.name}: 6443/tcp is open only to")
 
 
 def test_plan_warns_about_a_lockout_through_ssh(machines, tmp_path):
