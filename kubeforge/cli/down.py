@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from control_plane.lib.datastore_files import archive
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import node_storage
@@ -212,33 +213,55 @@ def _clean(
         if machine.name in facts_by_name and lost_datastore.has_datastore_files(facts_by_name[machine.name])
     ]
     if holders and (keys or key_checks.custom_configuration_path(inventory)):
-        versions = [key_checks.snapshot_version(inventory, state, machine) for machine in holders]
-        only_save = (*arguments, "--tags", "save")
-        converge.play(
-            inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=only_save
-        )
-        # A stopped etcd saves nothing, and an older snapshot there may be another cluster's.
-        saved = (
-            machine
-            for machine, version in zip(holders, versions, strict=True)
-            if key_checks.snapshot_version(inventory, state, machine) != version
-        )
-        if holder := next(saved, None):
-            view.step(holder.name, "decrypting the snapshot")
-            try:
-                key_checks.check_final_snapshot(inventory, state, holder, keys)
-            except errors.KubeforgeError as error:
-                if not force:
-                    raise errors.MachineError(
-                        [error.message],
-                        hint="nothing was removed; add the missing key to the API servers' encryption "
-                        "configuration, or give up those objects with --force",
-                    ) from error
-                view.note(f"warning: {error.message}")
-        arguments += ("--skip-tags", "save")
+        _save_and_check_snapshot(inventory, state, holders, view, keys, force)
+        # A machine that was unreachable may be back, and must not be reset without its snapshot.
+        if len(holders) == len(datastore.datastore_machines(subset)):
+            arguments += ("--skip-tags", "save")
     converge.play(
         inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=arguments
     )
+
+
+def _save_and_check_snapshot(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    holders: Sequence[model.Machine],
+    view: Reporter,
+    keys: bytes,
+    force: bool,
+) -> None:
+    """Save the datastore on `holders`, and decrypt one of the snapshots with `keys`.
+
+    Raises: errors.MachineError, errors.ConvergeError.
+    """
+    versions = [key_checks.snapshot_version(inventory, state, machine) for machine in holders]
+    only_save = ("--limit", ",".join(machine.name for machine in holders), "--tags", "save")
+    converge.play(
+        inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=only_save
+    )
+    # A stopped etcd saves nothing, and an older snapshot there may be another cluster's.
+    saved = (
+        machine
+        for machine, version in zip(holders, versions, strict=True)
+        if key_checks.snapshot_version(inventory, state, machine) != version
+    )
+    if not (holder := next(saved, None)):
+        return
+    view.step(holder.name, "decrypting the snapshot")
+    try:
+        key_checks.check_final_snapshot(inventory, state, holder, keys)
+    except errors.KubeforgeError as error:
+        if force:
+            view.note(f"warning: {error.message}")
+            return
+        remedy = (
+            "add the missing key to the API servers' encryption configuration, or give up those objects"
+            if isinstance(error, errors.StateError)
+            else f"if {archive.scratch_directory()} lacks space, set TMPDIR, or skip the check"
+        )
+        raise errors.MachineError(
+            [error.message], hint=f"nothing was removed; {remedy} with --force"
+        ) from error
 
 
 def _destroy_cloud_resources(provider: interface.Provider, view: Reporter, *, disks_stay: bool) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import yaml
 
+from control_plane.api import yamltext
 from kubeforge.state import local as states
 
 _MACHINE_PKI_DIRECTORY = "/etc/kubernetes/pki/"
@@ -18,8 +19,8 @@ _KINDS = ("EncryptionConfiguration", "EncryptionConfig")
 def parse(content: bytes) -> dict[str, Any] | None:
     """Return an EncryptionConfiguration, or None if `content` is something else."""
     try:
-        document = next(yaml.safe_load_all(content), None)
-    except (yaml.YAMLError, ValueError):
+        document = yamltext.load(content)  # as the API server does
+    except ValueError:
         return None
     return document if isinstance(document, dict) and document.get("kind") in _KINDS else None
 

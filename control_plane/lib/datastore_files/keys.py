@@ -8,13 +8,10 @@ Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-import yaml
-
-from control_plane.api import protobuf, scheme
+from control_plane.api import protobuf, scheme, yamltext
 from control_plane.lib.datastore_files import encryption_at_rest
 
 _CIPHERS: Final[dict[str, Callable[[bytes], encryption_at_rest.Cipher]]] = {
@@ -48,15 +45,18 @@ class Keys:
         self._prefixed_ciphers: list[tuple[bytes, encryption_at_rest.Cipher]] = []
         self._write_cipher_index: dict[str, int | None] = {}
         """The index of each configured resource's write key, or None if it is not encrypted."""
+        self.writes_with_kms = False
+        """Whether a rule starts with a KMS plugin, for which ``encrypt`` cannot stand in."""
         try:
-            for rule in (yaml.safe_load(text) or {}).get("resources") or ():
+            for rule in (yamltext.load(text.encode()) or {}).get("resources") or ():
                 self._add_resource_rule(rule)
-        except (yaml.YAMLError, binascii.Error, AttributeError, KeyError, TypeError) as error:
+        except (ValueError, AttributeError, KeyError, TypeError) as error:
             raise ValueError("it is not an EncryptionConfiguration") from error
 
     def _add_resource_rule(self, rule: dict[str, Any]) -> None:
         first_index: int | None = None
         for position, provider in enumerate(rule["providers"]):
+            self.writes_with_kms |= position == 0 and bool(provider.get("kms"))
             for name in filter(provider.get, _CIPHERS):
                 if position == 0:
                     first_index = len(self._prefixed_ciphers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from control_plane.lib.datastore_files import archive, keys
@@ -62,6 +62,7 @@ def check_final_snapshot(
     """
     name = f"{machine.name}:{final_snapshot_path(inventory)}"
     with (
+        _reporting_scratch_errors(),
         locations.open_local_backup(name, inventory, state) as file,
         restore_preparation.open_backup(file, name) as snapshot,
     ):
@@ -71,6 +72,17 @@ def check_final_snapshot(
             )
 
 
+@contextlib.contextmanager
+def _reporting_scratch_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise restore_preparation.InvalidBackup(
+            f"a snapshot cannot be stored in {archive.scratch_directory()}: {error.strerror}",
+            hint="set TMPDIR to use another directory",
+        ) from error
+
+
 def check_old_keys_are_unused(
     inventory: model.Inventory, state: states.ClusterState, kept: str, progress: datastore.Progress
 ) -> None:
@@ -78,7 +90,10 @@ def check_old_keys_are_unused(
 
     Raises: errors.StateError, errors.ConvergeError.
     """
-    with tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch_directory()) as directory:
+    with (
+        _reporting_scratch_errors(),
+        tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch_directory()) as directory,
+    ):
         file = Path(directory, "backup.tar")
         datastore.save(inventory, state, file, progress)
         with restore_preparation.open_backup(file, "the snapshot") as snapshot:

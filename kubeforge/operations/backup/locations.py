@@ -108,11 +108,13 @@ def open_local_backup(name: str, inventory: model.Inventory, state: states.Clust
     with tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch_directory()) as scratch_dir:
         target = Path(scratch_dir, "backup.tar")
         machine, _, remote_path = name.partition(":")
-        store = _target_bucket(settings)
+        is_on_machine = remote_path.startswith("/") and inventory.find_machine(machine)
+        # A machine's file needs no credentials for the bucket. A machine can be named s3.
+        store = None if is_on_machine and not name.startswith("s3://") else _target_bucket(settings)
         if store and "/" not in (object_name := name.removeprefix(store.url(""))):
             with _convert_storage_errors():
                 store.get(object_name, target)
-        elif remote_path.startswith("/") and inventory.find_machine(machine):
+        elif is_on_machine:
             _download_from_machine(inventory, state, machine, remote_path, target)
         else:
             raise errors.ConfigError([f"the file {name} does not exist"], hint="see: kubeforge backup --list")

@@ -99,24 +99,28 @@ def plan_adaptation(
             (f"{contents.file} is a backup of {store}, but this cluster's datastore is {settings.datastore}"),
             hint=f"restore it into a cluster with `datastore: {store}`",
         )
-    has_custom_encryption = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
-    key_files = encryption_keys.files(state) if has_custom_encryption else [state.encryption_config_file]
-    managed_keys = keys.Keys(
-        encryption_keys.merge(path.read_bytes() for path in key_files if path.exists()).decode()
+    custom_path = settings.component_flags.get("kube-apiserver", {}).get("encryption-provider-config", "")
+    has_custom_encryption = bool(custom_path)
+    adopted_path = encryption_keys.adopted_file(state, custom_path) if custom_path else None
+    key_file = adopted_path or state.encryption_config_file
+    managed_keys = keys.Keys(key_file.read_text()) if key_file.exists() else NO_KEYS
+    # Objects keep their keys if the API servers' configuration is unknown, or only a KMS plugin can encrypt.
+    keeps_old_keys = has_custom_encryption and (
+        not adopted_path or bool(given and managed_keys.writes_with_kms)
     )
     target = restored_objects.Cluster(
         authority=(state.pki_dir / "ca.crt").read_text(),
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
         service_cidr=settings.service_cidr.first,
-        keys=given if has_custom_encryption and given else managed_keys,
+        keys=given if keeps_old_keys and given else managed_keys,
         custom_encryption=has_custom_encryption,
         live=live or {},
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
     try:
         adaptation = restored_objects.adapt_backup(contents.found, target, given or NO_KEYS)
-        if adaptation.unreadable and not given and contents.backup.keys:
+        if adaptation.unreadable and not given and contents.backup.keys and not managed_keys.writes_with_kms:
             adaptation = restored_objects.adapt_backup(contents.found, target, contents.keys())
     except entries.Damaged as error:
         raise InvalidBackup(f"{contents.file} is not a backup of a cluster: {error}") from error
@@ -125,8 +129,7 @@ def plan_adaptation(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(adaptation.problems)}",
             hint="create the new cluster with the old one's `service_cidr`",
         )
-    custom_path = settings.component_flags.get("kube-apiserver", {}).get("encryption-provider-config", "")
-    if has_custom_encryption and (given or not encryption_keys.adopted_file(state, custom_path)):
+    if keeps_old_keys:
         warnings = list(adaptation.notes)
         if given or adaptation.foreign:
             warnings.append(
@@ -145,6 +148,12 @@ def plan_adaptation(
     if without_unreadable:
         omitted_entries: dict[str, bytes | None] = dict.fromkeys(adaptation.unreadable)
         return msgspec.structs.replace(adaptation, changes={**adaptation.changes, **omitted_entries})
+    if managed_keys.writes_with_kms:
+        raise InvalidBackup(
+            f"{len(adaptation.unreadable)} objects in {contents.file} need keys that {key_file} lacks, and "
+            "restore cannot encrypt them with its KMS plugin",
+            hint="add the old providers to that file after the KMS plugin, and run kubeforge up first",
+        )
     raise InvalidBackup(
         (
             f"{len(adaptation.unreadable)} encrypted objects in {contents.file} cannot be read, because the "

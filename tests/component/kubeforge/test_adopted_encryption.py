@@ -20,8 +20,10 @@ import pytest
 import yaml
 
 from control_plane.lib.datastore_files import entries, keys
+from control_plane.lib.s3 import bucket
 from kubeforge import resources
 from kubeforge.cli import common, main
+from kubeforge.config import backups as backup_settings
 from kubeforge.inventory import load
 from kubeforge.operations import credential_renewal
 from kubeforge.operations.backup import check, key_checks, restore_preparation
@@ -32,8 +34,10 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
+from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.ssh_server import SshServer
+from tests.waiting import eventually
 
 ADOPTED = "adopted/etc/kubernetes/enc.yaml"
 OBJECTS = ("/api/v1/namespaces/default/secrets", "/api/v1/namespaces/default/configmaps")
@@ -57,14 +61,24 @@ TWO_RULES = configuration(
     (["configmaps", "namespaces"], [provider("secretbox", "d")]),
 )
 EVERYTHING = configuration((["events"], [{"identity": {}}]), (["*.*"], [provider("aescbc", "e")]))
+KMS = configuration(
+    (["*.*"], [{"kms": {"apiVersion": "v2", "name": "vault", "endpoint": "unix:///run/vault.sock"}}])
+)
+
+
+def etcd_flags(etcd: Etcd) -> dict[str, Any]:
+    files = {f"etcd_{name}": getattr(etcd.pki, name) for name in ("cafile", "certfile", "keyfile")}
+    return {"datastore": None, "etcd_servers": etcd.endpoints[0], **files}
 
 
 class Cluster:
-    def __init__(self, directory: Path, start: Any, ssh_port: int, text: str, flag: str = "") -> None:
-        self._start, self.directory = start, directory
+    def __init__(
+        self, directory: Path, start: Any, ssh_port: int, text: str, flag: str = "", etcd: Etcd | None = None
+    ) -> None:
+        self._start, self.directory, self._etcd = start, directory, etcd
         host = {"ansible_host": "127.0.0.1", "ansible_port": ssh_port, "ansible_password": "secret"}
         flags = {"kube-apiserver": {"encryption-provider-config": flag or f"/etc/kubernetes/pki/{ADOPTED}"}}
-        settings = {"name": "shop", "datastore": "sqlite", "component_flags": flags}
+        settings = {"name": "shop", "datastore": "etcd" if etcd else "sqlite", "component_flags": flags}
         hosts = {"control_plane": {"hosts": {"node1": host}}}
         file = directory / "inventory.yml"
         file.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": settings}, "children": hosts}}))
@@ -74,6 +88,7 @@ class Cluster:
         self.data, self.snapshot = directory / "state.db", directory / "backups/shop-sqlite.db"
         self.server: Any = None
         self.is_reset = False
+        self.plays: list[tuple[str, ...]] = []
         states.write_atomic(self.keys, text)
         self.restart()
         for name in ("ca.crt", "ca.key"):
@@ -84,14 +99,16 @@ class Cluster:
     def restart(self, *_: object) -> None:
         if self.server:
             self.server.stop()
-        self.server = self._start(
-            datastore=f"sqlite:///{self.data}", encryption_provider_config=str(self.keys)
-        )
+        flags = etcd_flags(self._etcd) if self._etcd else {"datastore": f"sqlite:///{self.data}"}
+        self.server = self._start(**flags, encryption_provider_config=str(self.keys))
         states.write_atomic(self.state.super_admin_kubeconfig, self.server.kubeconfig().read_text())
 
     def play(self, *_: object, playbook: str, arguments: tuple[str, ...], **__: object) -> None:
         """Saves the datastore with the script of the reset playbook."""
-        if "--skip-tags" not in arguments:
+        self.plays.append(arguments)
+        if "--skip-tags" not in arguments and self._etcd:
+            self._save_etcd(self._etcd)
+        elif "--skip-tags" not in arguments:
             (task,) = yaml.safe_load(resources.path("playbooks/reset.yml").read_text())[1]["tasks"]
             script = jinja2.Template(task["ansible.builtin.shell"]).render(
                 data=self.data, backup=self.snapshot
@@ -102,14 +119,29 @@ class Cluster:
         elif "--tags" not in arguments:
             self.is_reset = True
 
+    def _save_etcd(self, etcd: Etcd) -> None:
+        task = yaml.safe_load(resources.path("playbooks/reset.yml").read_text())[0]["tasks"][1]
+        script = jinja2.Template(task["ansible.builtin.shell"]).render(backup=self.snapshot)
+        for installed, local in {
+            "https://127.0.0.1:2379": etcd.endpoints[0],
+            "/etc/kubernetes/pki/etcd/ca.crt": etcd.pki.cafile,
+            "/etc/kubernetes/pki/etcd/healthcheck-client.crt": etcd.pki.certfile,
+            "/etc/kubernetes/pki/etcd/healthcheck-client.key": etcd.pki.keyfile,
+            "/var/lib/etcd": etcd.members[0].folder / etcd.members[0].name,
+        }.items():
+            assert installed in script
+            script = script.replace(installed, str(local))
+        self.snapshot.parent.mkdir(exist_ok=True)
+        subprocess.run(["sh", "-c", script], check=True, capture_output=True)
+
     def run(self, *words: str) -> int:
         return main.run([*words, "--yes", "-i", str(self.inventory.path)])
 
 
 @pytest.fixture
 def adopt(tmp_path: Path, launch: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:  # noqa: F811
-    def create(text: str, flag: str = "") -> Cluster:
-        cluster = Cluster(tmp_path, launch, ssh.port, text, flag)
+    def create(text: str, flag: str = "", etcd: Etcd | None = None) -> Cluster:
+        cluster = Cluster(tmp_path, launch, ssh.port, text, flag, etcd)
         session = types.SimpleNamespace(publish=lambda *_, **__: None)
         monkeypatch.setattr(common, "working", lambda *_, **__: contextlib.nullcontext(session))
         monkeypatch.setattr(common, "require_converged", lambda *_: None)
@@ -196,3 +228,102 @@ def test_rotation_keeps_the_old_key_while_an_object_needs_it(adopt, monkeypatch,
     assert "still needed for /registry/" in capsys.readouterr().err
     cluster.restart()
     assert [cluster.server.admin.get(f"{path}/mine").status for path in OBJECTS] == [200, 200]
+
+
+@pytest.mark.tier3
+def test_rotation_and_down_on_etcd_with_a_wildcard_and_custom_resources(adopt, etcd):
+    cluster = adopt(configuration((["*.*"], [provider("aescbc", "e")])), etcd=etcd)
+    schema = {"openAPIV3Schema": {"type": "object"}}
+    spec = {
+        "group": "shop.example",
+        "scope": "Cluster",
+        "names": {"plural": "carts", "kind": "Cart"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+    }
+    admin, carts = cluster.server.admin, "/apis/shop.example/v1/carts"
+    crd = {"metadata": {"name": "carts.shop.example"}, "spec": spec}
+    assert admin.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd).status == 201
+    cart = {"apiVersion": "shop.example/v1", "kind": "Cart", "metadata": {"name": "mine"}}
+    eventually(lambda: admin.post(carts, cart).status == 201, "the CRD is served")
+    event = {"metadata": {"name": "mine"}, "involvedObject": {"kind": "Pod", "namespace": "default"}}
+    assert admin.post("/api/v1/namespaces/default/events", event).status == 201
+    assert cluster.run("rotate", "encryption") == 0
+    assert cluster.server.admin.get(f"{carts}/mine").status == 200
+    assert cluster.run("down") == 0
+    (kept,) = cluster.state.root.parent.glob("shop.encryption-*.yaml")
+    with entries.open_datastore(cluster.snapshot) as stored:
+        assert "/registry/shop.example/carts/mine" in keys.Keys(EVERYTHING).undecryptable(stored)
+        assert keys.Keys(kept.read_text()).undecryptable(stored) == []
+
+
+def test_keys_in_json_with_tabs_are_found_as_the_api_server_finds_them(adopt):
+    cluster = adopt(json.dumps(yaml.safe_load(TWO_RULES), indent="\t"))
+    assert datastore.omits_encryption_keys(cluster.state)
+    assert cluster.run("down") == 0
+
+
+def test_restore_with_the_keys_from_before_a_rotation_reencrypts_objects(adopt, tmp_path):
+    cluster = adopt(TWO_RULES)
+    datastore.save(cluster.inventory, cluster.state, tmp_path / "b.tar", lambda *_: None)
+
+    def restored_secret(text: str) -> tuple[bytes | None, str]:
+        cluster.keys.write_text(text)
+        with restore_preparation.open_backup(tmp_path / "b.tar") as backup:
+            result = restore_preparation.plan_adaptation(
+                backup, cluster.inventory, cluster.state, given=keys.Keys(TWO_RULES)
+            )
+        return result.changes.get("/registry/secrets/default/mine"), " ".join(result.notes)
+
+    assert (restored_secret(EVERYTHING)[0] or b"").startswith(b"k8s:enc:aescbc:v1:e:")
+    # The API servers ignore KubeForge's own key.
+    cluster.state.encryption_config_file.write_text(configuration((["secrets"], [provider("aesgcm", "o")])))
+    assert (restored_secret(EVERYTHING)[0] or b"").startswith(b"k8s:enc:aescbc:v1:e:")
+    value, notes = restored_secret(KMS)
+    assert value is None and "must contain the keys" in notes
+
+
+@pytest.mark.tier3
+def test_restore_never_writes_in_plain_text_what_a_kms_plugin_should_encrypt(adopt, tmp_path, monkeypatch):
+    cluster = adopt(TWO_RULES)
+    monkeypatch.setenv("KUBEFORGE_PASSPHRASE", "open sesame")
+    datastore.save(cluster.inventory, cluster.state, tmp_path / "b.tar", lambda *_: None)
+    cluster.keys.write_text(KMS)
+    with (
+        restore_preparation.open_backup(tmp_path / "b.tar") as backup,
+        pytest.raises(restore_preparation.InvalidBackup, match="KMS"),
+    ):
+        restore_preparation.plan_adaptation(backup, cluster.inventory, cluster.state)
+
+
+@pytest.mark.tier3
+def test_down_needs_no_credentials_for_the_backup_bucket(adopt, monkeypatch):
+    cluster = adopt(TWO_RULES)
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
+        monkeypatch.delenv(name, raising=False)
+    # As with a bucket that the machines reach through their IAM role.
+    location = bucket.Location(url="s3://shop/backups", endpoint="http://127.0.0.1:9")
+    monkeypatch.setattr(backup_settings, "object_storage_location", lambda _: location)
+    assert cluster.run("down") == 0
+
+
+@pytest.mark.tier3
+def test_down_says_why_it_cannot_download_the_snapshot(adopt, tmp_path, monkeypatch, capsys):
+    cluster = adopt(TWO_RULES)
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+    assert cluster.run("down") != 0 and not cluster.is_reset
+    error = capsys.readouterr().err
+    assert "TMPDIR" in error and "missing key" not in error
+    assert cluster.run("down", "--force") == 0 and cluster.is_reset
+
+
+def test_unreachable_machine_does_not_keep_down_from_cleaning_the_others(adopt, etcd):
+    cluster = adopt(TWO_RULES, etcd=etcd)
+    document = yaml.safe_load(cluster.inventory.path.read_text())
+    hosts = document["all"]["children"]["control_plane"]["hosts"]
+    document["all"]["vars"]["kubeforge"]["api"] = {"vip": "127.0.0.9"}
+    for number in (2, 3):
+        hosts[f"node{number}"] = hosts["node1"] | {"ansible_host": f"127.0.0.{number}"}
+    cluster.inventory.path.write_text(yaml.safe_dump(document))
+    assert cluster.run("down") == 0
+    # A machine that comes back in time for the reset still saves its snapshot.
+    assert cluster.plays == [("--limit", "node1", "--tags", "save"), ("--limit", "node1,node2,node3")]
