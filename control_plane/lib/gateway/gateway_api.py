@@ -23,6 +23,7 @@ from control_plane.lib.gateway import (
     listeners,
     route_attachment,
     route_budget,
+    route_cost,
     route_rules,
     server_names,
     virtual_hosts,
@@ -33,6 +34,7 @@ from control_plane.lib.gateway.listeners import Listener
 from control_plane.lib.gateway.model import (
     Backend,
     Certificate,
+    Choice,
     Frontend,
     Plan,
     Split,
@@ -250,6 +252,7 @@ class _Planner:
         self._attached_route_counts: Counter[tuple[Owner, str]] = Counter()
         self._route_matches: dict[tuple[int, str], dict[str, list[route_rules.Match]]] = {}
         """Matches by port and listener hostname, and then by route hostname."""
+        self._route_states_by_choice: dict[tuple[str, Choice], list[States]] = {}
 
     def plan(self) -> Outcome:
         gateways = managed_gateways(self._cluster.objects)
@@ -302,6 +305,10 @@ class _Planner:
         listeners_by_port: dict[int, list[Listener]] = {}
         for entry in (entry for group in by_owner.values() for entry in group if entry.is_programmed):
             listeners_by_port.setdefault(entry.port, []).append(entry)
+        frontends = tuple(self._build_frontend(group) for _, group in sorted(listeners_by_port.items()))
+        for host, choice, message in route_cost.warnings(frontends):
+            for states in self._route_states_by_choice.pop((host, choice), ()):
+                states["Accepted"] = ConditionState(True, "Accepted", message)
         return Outcome(
             Plan(
                 backends=tuple(self._backends.values()),
@@ -309,9 +316,7 @@ class _Planner:
                     Certificate(certificate_name(key), (), pem)
                     for key, pem in sorted(self._pems_by_secret.items())
                 ),
-                frontends=tuple(
-                    self._build_frontend(group) for _, group in sorted(listeners_by_port.items())
-                ),
+                frontends=frontends,
                 splits=tuple(self._traffic_splits.values()),
                 authorities=tuple(bundle for _, bundle in sorted(ca_bundles.items())),
             ),
@@ -428,6 +433,9 @@ class _Planner:
                 for host in names if variant_rules.matches or states["Accepted"].is_true else ():
                     by_host = self._route_matches.setdefault((listener.port, listener.host), {})
                     by_host.setdefault(host, []).extend(variant_rules.matches)
+                    for match in variant_rules.matches:
+                        if match.choice.conditions and states["Accepted"].is_true:
+                            self._route_states_by_choice.setdefault((host, match.choice), []).append(states)
 
     def _build_rules(
         self, route: Object, *, by_policy: bool, certificate: str = ""

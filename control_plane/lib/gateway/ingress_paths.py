@@ -6,11 +6,10 @@ from collections.abc import Iterable
 from urllib.parse import quote
 
 from control_plane.api.meta import Object, namespace_of
-from control_plane.lib.gateway import closed_paths, ingress_backends, limits
+from control_plane.lib.gateway import closed_paths, ingress_backends, limits, match_cost
 from control_plane.lib.gateway.model import FORBIDDEN, Fault, Route, Site
 from control_plane.lib.gateway.nginx import directives, options, paths
 
-_USUAL_PATH_BYTES = 1024
 _PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
 
 
@@ -94,7 +93,7 @@ class PathReader:
         guarded = {name for name, backend in self._output.backends.items() if backend.is_guarded}
         for site in sites:
             ingress = self._newest_regex_ingresses.get(site.host)
-            if ingress and (length := paths.max_path_length(site, guarded)) < _USUAL_PATH_BYTES:
+            if ingress and (length := paths.max_path_length(site, guarded)) < match_cost.USUAL_LENGTH:
                 message = (
                     f"paths of more than {length} bytes get 414 on host {site.host}, because its regular "
                     "expressions are expensive to match; use fewer, or fewer repetitions in each"

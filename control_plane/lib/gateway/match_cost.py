@@ -18,6 +18,8 @@ from control_plane.lib.gateway import limits
 
 #: Longer than any request that HAProxy accepts.
 UNLIMITED = 1 << 19
+#: Users are warned if their patterns allow only shorter subjects.
+USUAL_LENGTH = 1024
 _TOKEN = re.compile(
     r"""(?P<flags>\(\?[is]\)) | (?P<open>\((?:\?[is]?:|\?[=!])?) | (?P<close>\)) | (?P<bar>\|)
     | (?P<repeat>(?:[*+?]|\{(?P<least>\d{1,4}+)(?P<comma>,?)(?P<most>\d{0,4}+)\})\??)

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 
-from control_plane.lib.gateway import match_cost, normalization
-from control_plane.lib.gateway.match_cost import Cost
+from control_plane.lib.gateway import match_cost, normalization, route_cost
 from control_plane.lib.gateway.model import Choice, Condition, Frontend, content_hash
-from control_plane.lib.gateway.nginx import paths
 
-#: Looking for one header among a hundred.
-_HEADER_COST = Cost(2000)
 #: A line of HAProxy's configuration has at most 64 words.
 _ACLS_PER_LINE = 5
 #: Set only if the path has another spelling. No character in it is one that ``.`` or ``\\S`` would not match.
@@ -51,7 +46,7 @@ class ChoiceRules:
 
     def _list_rules(self, is_undecided: str, choices: tuple[Choice, ...]) -> Iterator[str]:
         conditions = [condition for choice in choices for condition in choice.conditions]
-        length = match_cost.max_length(_total_cost(choices))
+        length = route_cost.max_length(choices)
         refuse = f"http-request return status 400 if {is_undecided}"
         if length < 0:
             yield refuse
@@ -119,25 +114,3 @@ def _scanned_subject(condition: Condition) -> str:
     if condition.kind == "query":
         return "query"
     return _sample(condition) if condition.is_pattern or condition.kind == "end" else ""
-
-
-def _cost(condition: Condition) -> Cost:
-    cost = match_cost.estimate(condition.value).cost if condition.is_pattern else Cost()
-    if condition.kind == "query":
-        # The query is searched and decoded, and every third character can start another occurrence.
-        return cost.plus(Cost(0, 8 + cost.constant / 3))
-    return cost.plus(Cost(0, 2) if condition.kind == "end" else _HEADER_COST)
-
-
-def _total_cost(choices: tuple[Choice, ...]) -> Cost:
-    """A choice that tests the path is tried with both of its spellings."""
-    path_costs, other_costs = [], []
-    for choice in choices:
-        for condition in choice.conditions:
-            cost = _cost(condition).times(2 if choice.tests_path else 1)
-            if condition.kind == "path":
-                body = re.sub(r"^\^(?:\(\?i\))?\(\?:\^?|\)\\z\Z", "", condition.value)
-                path_costs.append((paths.literal_prefix_pattern(body).lower(), cost))
-            else:
-                other_costs.append(cost)
-    return match_cost.total((match_cost.total_by_prefix(path_costs), *other_costs))

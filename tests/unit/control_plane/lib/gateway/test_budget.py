@@ -299,3 +299,18 @@ def test_one_service_with_too_many_endpoints_is_reported(monkeypatch: pytest.Mon
     monkeypatch.setattr(limits, "NAMESPACE_SERVERS", 10)
     plan, _ = compile_objects(gateways.ingress("x", "h", paths(1)), endpoints=20)
     assert haproxy_config.server_caps(plan.backends) == {"default": 10}
+
+
+def test_routes_whose_patterns_allow_only_short_requests_say_so() -> None:
+    def patterns(name: str, host: str, count: int) -> Object:
+        paths = [{"type": "RegularExpression", "value": f"/.*/{name}{n}/.*/x"} for n in range(count)]
+        return route(name, rule("a", matches=[{"path": path} for path in paths]), hosts=(host,))
+
+    plain = route("plain", rule("a"), hosts=("full.example",))
+    routes = patterns("many", "full.example", 200), patterns("few", "other.example", 2), plain
+    outcome = gateway_api.build_plan(gateways.cluster(SHARED, *routes, services={"a": []}))
+    accepted = {name_of(item.route): item.parents[0][1]["Accepted"] for item in outcome.routes}
+    assert all(state.is_true for state in accepted.values())
+    assert [name for name, state in accepted.items() if "get 400 on host full.example" in state.message] == [
+        "many"
+    ]
