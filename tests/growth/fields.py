@@ -95,7 +95,7 @@ def _grow_field(node: dict, path: str, size: int, variants: dict) -> None:
     else:
         items = node.setdefault(last, [])
         make = _lookup(examples.ITEMS, path, lambda number: f"v{number}")
-        items.extend(make(number) for number in range(len(items), size))
+        items.extend(copy.deepcopy(make(number)) for number in range(len(items), size))
 
 
 def _parent_item(items: list, path: str, rest: str, variants: dict) -> dict:
@@ -103,10 +103,10 @@ def _parent_item(items: list, path: str, rest: str, variants: dict) -> dict:
     for part, make in _lookup(examples.VARIANTS, path, {}).items():
         if re.match(part, rest):
             if (id(items), part) not in variants:
-                variants[id(items), part] = make(90_000 + len(variants))
+                variants[id(items), part] = copy.deepcopy(make(90_000 + len(variants)))
                 items.insert(0, variants[id(items), part])
             return variants[id(items), part]
     plain = [item for item in items if not any(item is variant for variant in variants.values())]
     if not plain:
-        items.append(_lookup(examples.ITEMS, path, lambda _: {})(len(items)))
+        items.append(copy.deepcopy(_lookup(examples.ITEMS, path, lambda _: {})(len(items))))
     return plain[0] if plain else items[-1]

@@ -164,7 +164,8 @@ class Tenant:
         """Waits for the kubelet, which would otherwise do its work during the next case, and asks DNS."""
         for _ in range(300):
             status = self._admin.get(f"/api/v1/namespaces/{namespace}/pods/a").json()["status"]
-            states = [item.get("state") or {} for item in status.get("containerStatuses") or ()]
+            containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
+            states = [item.get("state") or {} for item in containers]
             if status["phase"] != "Pending" or any(
                 "Error" in state.get("waiting", {}).get("reason", "") for state in states
             ):
