@@ -61,9 +61,32 @@ def bare_pod(pod: Object) -> Object | None:
 
 
 def started_pod(pod: Object) -> Object | None:
-    """For the kubelet, which would kill a running pod that it does not know."""
-    status = pod.get("status") or {}
-    return pod if status.get("startTime") and status.get("phase") not in ("Succeeded", "Failed") else None
+    """For the kubelet, which would kill a pod that it does not know, and delete its logs.
+
+    It also has to finish each deletion. A pod that will not run again needs only a part of its spec.
+    """
+    metadata, spec, status = pod["metadata"], pod.get("spec") or {}, pod.get("status") or {}
+    if status.get("startTime") and status.get("phase") not in ("Succeeded", "Failed"):
+        return pod
+    if not status.get("containerStatuses") and not metadata.get("deletionTimestamp"):
+        return None
+    return {
+        **pod,
+        "metadata": {
+            **_pick(metadata, "name", "namespace", "uid", "resourceVersion", "generation"),
+            **_pick(metadata, "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"),
+            "annotations": _pick(metadata.get("annotations") or {}, "kubernetes.io/config.mirror"),
+        },
+        "spec": {
+            **_pick(spec, "nodeName", "hostNetwork", "priority", "overhead", "resources"),
+            **_pick(spec, "restartPolicy", "terminationGracePeriodSeconds"),
+            **{
+                field: [_pick(item, "name", "image", "resources", "restartPolicy") for item in spec[field]]
+                for field in ("containers", "initContainers", "ephemeralContainers")
+                if field in spec
+            },
+        },
+    }
 
 
 def load_balancer_service(service: Object) -> Object | None:

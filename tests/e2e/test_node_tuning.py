@@ -280,5 +280,6 @@ def test_graceful_node_shutdown_terminates_pods_cleanly(cluster: Cluster) -> Non
         lambda status: status["phase"] != "Running",
         what="the pod's end",
     )
-    assert status["reason"] == "Terminated"
+    assert status["phase"] == "Succeeded"
+    assert "DisruptionTarget" in {condition["type"] for condition in status["conditions"]}
     assert status["containerStatuses"][0]["state"]["terminated"]["message"] == "saved\n"

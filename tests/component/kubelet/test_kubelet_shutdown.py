@@ -37,8 +37,10 @@ def node_ready_condition(node: Node) -> dict[str, Any]:
 
 def test_graceful_node_shutdown_waits_for_pods_to_terminate(node: Node, logind: FakeLogind) -> None:
     eventually(lambda: node_ready_condition(node)["status"] == "True", "the node is ready")
-    node.create("web", {"containers": [{"name": "c", "command": SLEEP}], "terminationGracePeriodSeconds": 1})
-    node.wait_ready("web")
+    interrupted = ["sh", "-c", "trap 'exit 1' TERM; while :; do sleep 0.2; done"]
+    for name, command in (("web", interrupted), ("clean", SLEEP)):
+        node.create(name, {"containers": [{"name": "c", "command": command}]})
+        node.wait_ready(name)
 
     logind.signal_shutdown(True)
     status = node.wait("web", lambda pod: pod["status"]["phase"] == "Failed", "ends")["status"]
@@ -47,6 +49,7 @@ def test_graceful_node_shutdown_waits_for_pods_to_terminate(node: Node, logind: 
         "Pod was terminated in response to imminent node shutdown.",
     )
     assert any(entry["type"] == "DisruptionTarget" for entry in status["conditions"])
+    node.wait("clean", lambda pod: pod["status"]["phase"] == "Succeeded", "succeeds")
     eventually(lambda: not logind.is_inhibited, "the machine may go down")
     not_ready = eventually(
         lambda: (entry := node_ready_condition(node))["status"] == "False" and entry, "the node is not ready"

@@ -68,6 +68,8 @@ class PodWorker:
         self.failure: tuple[str, str] | None = None
         self.disruption_message = ""
         """The DisruptionTarget message, if the node caused the pod to fail."""
+        self.may_succeed = False
+        """Whether ``failure`` is dropped if all containers exit with 0."""
         self._rejected = False
         self._termination_requested = False
         self.removed = False
@@ -294,8 +296,6 @@ class PodWorker:
                 f"Only the first {limits.POD_EPHEMERAL_CONTAINERS} ephemeral containers of a pod are started"
             )
             services.record_event(pod, "Warning", "PodTooLarge", text, "")
-        if cause := paused_namespaces.reasons.get(meta.namespace_of(pod)):
-            raise SyncFailed("NamespacePaused", f"The kubelet ran out of memory {cause}")
         deadline = self._seconds_to_deadline(status)
         if deadline is not None and deadline <= 0:
             self.failure = (
@@ -305,6 +305,9 @@ class PodWorker:
             services.record_event(pod, "Normal", "DeadlineExceeded", self.failure[1], "")
             self.state = PodWorkerState.TERMINATION_PENDING
             return None
+        if cause := paused_namespaces.reasons.get(meta.namespace_of(pod)):
+            services.probe_manager.reconcile(pod, services.runtime_cache.get(self.uid))
+            raise SyncFailed("NamespacePaused", f"The kubelet ran out of memory {cause}")
         if not pod_util.is_host_network(pod) and services.get_network_error():
             if not self._network_error_reported:
                 self._network_error_reported = True
@@ -490,6 +493,7 @@ class PodWorker:
                 terminal=terminal,
                 ending=self.state == PodWorkerState.TERMINATING_POD,
                 failure=self.failure,
+                may_succeed=self.may_succeed,
                 disruption=self.disruption_message,
                 actuated=self._allocation.actuated_resources,
                 before_resize=self._allocation.pod_with_actuated_resources(self._effective_pod),

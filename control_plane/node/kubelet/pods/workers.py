@@ -119,6 +119,8 @@ class PodWorkers:
         worker = self._workers.get(uid)
         if worker is not None:
             worker.disruption_message = failure[1]
+            if worker.failure is None and not pod_util.is_static(worker.pod):
+                worker.may_succeed = True
             worker.request_termination(failure=failure, grace=grace)
 
     def are_pods_released(self, uids: Collection[str]) -> bool:

@@ -41,6 +41,8 @@ class StatusInputs(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     terminal: bool = False
     ending: bool = False
     failure: tuple[str, str] | None = None
+    #: Whether a pod whose containers all exit with 0 succeeds despite ``failure``.
+    may_succeed: bool = False
     disruption: str = ""
     actuated: Mapping[str, v1.ResourceRequirements] = msgspec.field(default_factory=dict)
     resize: Sequence[v1.PodCondition] = ()

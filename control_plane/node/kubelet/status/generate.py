@@ -10,6 +10,8 @@ from datetime import datetime
 from operator import itemgetter
 from typing import Literal
 
+import msgspec
+
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import limits, pod_util, restart_rules
 from control_plane.node.kubelet.status import conditions, pod_resources
@@ -50,6 +52,10 @@ def rejected_status(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, n
 
 def pod_status(inputs: StatusInputs) -> v1.PodStatus:
     """Computes the full pod status. ``given.old`` is the previous one."""
+    if inputs.terminal and inputs.may_succeed:
+        own_outcome = pod_status(msgspec.structs.replace(inputs, failure=None, may_succeed=False))
+        if own_outcome["phase"] == "Succeeded":
+            return own_outcome
     pod, old_status = inputs.pod, inputs.old
     containers = [container_status(inputs, container, main=True) for container in pod_util.containers(pod)]
     inits = [container_status(inputs, container, main=False) for container in pod_util.init_containers(pod)]

@@ -41,10 +41,18 @@ def test_network_policy_of_a_paused_namespace_denies_everything(monkeypatch: pyt
     assert policy["spec"] == {"podSelector": {}, "policyTypes": ["Egress"]}
 
 
-def test_kubelet_keeps_a_running_pod_until_it_has_finished(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubelet_keeps_a_running_pod_but_not_a_rejected_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(paused_namespaces.stand_ins, "pods", paused_namespaces.started_pod)
     running = named("tenant", status={"phase": "Running", "startTime": "2026-01-01T00:00:00Z"})
     finished = named("tenant", 2, status={**running["status"], "phase": "Failed"})
     assert cached_after(resources.PODS, named("tenant", status={"phase": "Pending"})) == []
     assert cached_after(resources.PODS, running) == [running]
     assert cached_after(resources.PODS, running, finished) == []
+
+
+def test_kubelet_keeps_only_a_part_of_a_finished_pod(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(paused_namespaces.stand_ins, "pods", paused_namespaces.started_pod)
+    status = {"phase": "Succeeded", "containerStatuses": [{"name": "c"}]}
+    spec = {"containers": [{"name": "c", "env": [{"name": "A"}]}], "volumes": [{"name": "v"}]}
+    (pod,) = cached_after(resources.PODS, named("tenant", spec=spec, status=status))
+    assert (pod["spec"], pod["status"]) == ({"containers": [{"name": "c"}]}, status)

@@ -16,6 +16,7 @@ from control_plane.lib.clock import Clock, FakeClock, RealClock
 from control_plane.node.kubelet import metrics, shutdown
 from control_plane.node.kubelet.node import dbus, logind
 from tests.login_manager import FakeLogind
+from tests.unit.control_plane.node.kubelet.scripted_node import wait_until
 
 CRITICAL = 2_000_000_000
 
@@ -246,3 +247,31 @@ async def test_times_of_the_last_shutdown_are_reported_after_the_reboot(tmp_path
             for edge in ("start", "end")
         ]
     assert reported == [int(clock.now().timestamp())] * 4
+
+
+@pytest.mark.parametrize(
+    ("fault", "was_evicted", "phase", "reason"),
+    [
+        ("exit-0", False, "Succeeded", None),
+        ("exit-1", False, "Failed", "Terminated"),
+        ("exit-0", True, "Failed", "Evicted"),
+    ],
+)
+async def test_pod_succeeds_if_its_containers_exit_cleanly(node, fault, was_evicted, phase, reason) -> None:
+    stopped_pod = node.pod(fault)
+
+    async def exit_on_signal() -> None:
+        node.inject()
+
+    async with node.kubelet() as pods:
+        pods.add_api_pod(stopped_pod)
+        await node.wait_for_status(stopped_pod, "Running")
+        node.before["StopContainer"] = exit_on_signal
+        workers = node.parts.base.workers
+        if was_evicted:
+            workers.evict("uid-p", "The node was low on memory.", 30, True)
+        workers.terminate_for_shutdown("uid-p", ("Terminated", "The node shuts down."), 30)
+        await wait_until(lambda: workers.are_pods_released(["uid-p"]))
+        status = node.status(stopped_pod)
+    assert (status["phase"], status.get("reason")) == (phase, reason)
+    assert "DisruptionTarget" in {condition["type"] for condition in status["conditions"]}
