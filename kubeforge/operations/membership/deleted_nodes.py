@@ -63,7 +63,8 @@ async def _register_again(
                 old_pods = (await api.list(PODS, field_selector=f"spec.nodeName={machine.name}")).items
                 if await asyncio.to_thread(_restart_kubelet, machine, state):
                     restarted_names.append(machine.name)
-                    await _delete_pods_with_addresses(api, old_pods)
+                    for problem in await _delete_pods_with_addresses(api, old_pods):
+                        progress(machine.name, problem)
             # A rollout's health gate would count these nodes as failed.
             async with asyncio.timeout(_READY_SECONDS):
                 while restarted_names and not await _are_ready(api, restarted_names):  # noqa: ASYNC110
@@ -75,15 +76,24 @@ async def _are_ready(api: rest.Client, names: Collection[str]) -> bool:
     return {node.name for node in await verify.list_nodes(api) if node.ready}.issuperset(names)
 
 
-async def _delete_pods_with_addresses(api: rest.Client, pods: Sequence[meta.Object]) -> None:
-    """Delete what the pod garbage collector would within a minute. The new Node gets another pod CIDR."""
+async def _delete_pods_with_addresses(api: rest.Client, pods: Sequence[meta.Object]) -> list[str]:
+    """Delete the pods that use an address of the old pod CIDR, and describe each deletion that fails.
+
+    The pod garbage collector would delete them within a minute. A finished pod has released its address.
+    """
+    problems = []
     for pod in pods:
-        if (pod.get("status") or {}).get("podIP") and not pod["spec"].get("hostNetwork"):
+        status, name, namespace = pod.get("status") or {}, meta.name_of(pod), meta.namespace_of(pod)
+        is_finished = status.get("phase") in ("Succeeded", "Failed")
+        if status.get("podIP") and not is_finished and not pod["spec"].get("hostNetwork"):
             try:
-                await api.delete(PODS, meta.name_of(pod), meta.namespace_of(pod), uid=meta.uid_of(pod))
+                await api.delete(PODS, name, namespace, uid=meta.uid_of(pod))
             except api_errors.StatusError as error:
                 if not api_errors.is_not_found(error) and not api_errors.is_conflict(error):
-                    raise
+                    problems.append(
+                        f"the pod {namespace}/{name} may have an old address, and cannot be deleted: {error}"
+                    )
+    return problems
 
 
 def _restart_kubelet(machine: model.Machine, state: states.ClusterState) -> bool:

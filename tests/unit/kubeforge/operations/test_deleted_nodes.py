@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
+from control_plane.api import errors as api_errors
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
 from kubeforge.inventory import load, members
@@ -108,3 +109,27 @@ def test_other_machines_and_their_pods_are_left_alone(cluster: Cluster, case: st
         cluster.fail = refuse
     assert cluster.up({"other"} if case == "outside-limit" else None) == []
     assert not cluster.was_restarted and len(cluster.pod_names) == 3
+
+
+def test_finished_pod_is_kept_with_its_logs(cluster: Cluster) -> None:
+    status = {"phase": "Succeeded", "podIP": "10.244.0.3"}
+    cluster.store(PODS, {"metadata": {"name": "job", "namespace": "d"}, "spec": {}, "status": status})
+    cluster.up()
+    assert "job" in cluster.pod_names
+
+
+def test_rejected_deletion_is_reported_and_does_not_stop_the_others(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def delete(resource: Any, name: str, namespace: str, **_: Any) -> None:
+        if name == "addressed":
+            raise api_errors.bad_request("denied by a webhook")
+        cluster.remove(resource, name, namespace)
+
+    status = {"podIP": "10.244.0.3"}
+    cluster.store(PODS, {"metadata": {"name": "second", "namespace": "d"}, "spec": {}, "status": status})
+    monkeypatch.setattr(cluster, "delete", delete)
+    lines: list[str] = []
+    deleted_nodes.register_again(cluster.inventory, cluster.state, lambda _, line: lines.append(line))
+    assert "second" not in cluster.pod_names
+    assert any("d/addressed" in line and "denied by a webhook" in line for line in lines)
