@@ -37,7 +37,11 @@ NODE_OWNER = {"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "node", "
 
 def test_every_advisory_in_the_manual_names_a_test_that_exists() -> None:
     section = (ROOT / "docs/advisories.md").read_text().partition("\n## Advisories that apply\n")[2]
-    rows = [line for line in section.partition("\n## Advisories that do not")[0].splitlines() if line.startswith("| CVE-")]
+    rows = [
+        line
+        for line in section.partition("\n## Advisories that do not")[0].splitlines()
+        if line.startswith("| CVE-")
+    ]
     assert len(rows) > 20
     for row in rows:
         references = re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", row)
@@ -111,8 +115,10 @@ def test_empty_localhost_seccomp_profile_stops_the_container() -> None:
 async def test_git_repo_volume_is_never_cloned(tmp_path: Path) -> None:
     volumes = manager.VolumeManager(str(tmp_path), cast(Any, None), 1 << 20, print)
     volume: Any = {"name": "v", "gitRepo": {"repository": str(tmp_path)}}
+    container = {"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+    git_pod: Any = {"metadata": {"uid": "u"}, "spec": {"containers": [container], "volumes": [volume]}}
     with pytest.raises(manager.MountFailed, match="'gitRepo' is not supported"):
-        await volumes._mount_volume(cast(Any, pod(volumes=[volume])), volume, cast(Any, None), device=False)
+        await volumes.mount(git_pod, cast(Any, None))
 
 
 async def test_image_policy_reviews_ephemeral_containers() -> None:

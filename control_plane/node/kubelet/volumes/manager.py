@@ -221,7 +221,7 @@ class VolumeManager:
         volume: v1.Volume,
         files: file_volumes.FileVolumes,
         *,
-        directory: bool,
+        directory: bool = False,
         device: bool,
     ) -> MountedVolume:
         volume_type = next((key for key in volume if key != "name"), "emptyDir")
