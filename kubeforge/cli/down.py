@@ -37,7 +37,7 @@ def down(
         bool,
         typer.Option(
             "--force",
-            help="Continue even if the snapshot cannot be decrypted, or cloud disks cannot be deleted.",
+            help="Continue even if the snapshot cannot be decrypted, or cloud resources cannot be deleted.",
         ),
     ] = False,
 ) -> None:

@@ -9,10 +9,12 @@ from control_plane.api import errors as api_errors
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.config import providers
-from kubeforge.stages.builtin_objects import admin_client, disk_cleanup, load_balancer_cleanup
+from kubeforge.stages.builtin_objects import admin_client, creation_block, disk_cleanup, load_balancer_cleanup
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
+SETTLE_SECONDS = 15.0
+"""Seconds in which a controller would recreate a Service or a PVC, if the API server lets it."""
 _FORCE_HINT = "kubeforge down --force skips them; {where}"
 
 
@@ -28,12 +30,12 @@ def delete_cloud_resources(
 
     Returns the retained disks with their sizes in GiB, or None if `force` ignored a failure.
 
-    Raises: errors.VerifyError if the cluster is unavailable or does not delete its disks.
+    Raises: errors.VerifyError if the cluster is unavailable or does not delete them.
     """
     if not state.super_admin_kubeconfig.exists() or state.uninitialized_marker.exists():
         return {}
     try:
-        retained_resources = asyncio.run(_delete_cloud_resources(state, progress))
+        retained_resources = asyncio.run(_delete_cloud_resources(state, progress, force=force))
     except (rest.Unavailable, api_errors.StatusError) as error:
         failure = errors.VerifyError(
             (
@@ -46,7 +48,8 @@ def delete_cloud_resources(
             ),
         )
     except errors.VerifyError as error:
-        failure = error
+        force_hint = _FORCE_HINT.format(where=manual_cleanup_hint(provider, name))
+        failure = errors.VerifyError(error.message, hint=f"{error.hint}; {force_hint}")
     else:
         # A later run must not query the API, which will be gone and has nothing left to delete.
         state.super_admin_kubeconfig.unlink()
@@ -57,7 +60,42 @@ def delete_cloud_resources(
     return None
 
 
-async def _delete_cloud_resources(state: states.ClusterState, progress: Progress) -> dict[str, int]:
+async def _delete_cloud_resources(
+    state: states.ClusterState, progress: Progress, *, force: bool = False
+) -> dict[str, int]:
     async with admin_client.client(state) as api:
+        try:
+            is_blocked = await creation_block.block_creation(api)
+            retained_disks = await _delete_load_balancers_and_disks(api, progress, force=force)
+            if not is_blocked:
+                await _require_nothing_recreated(api, progress)
+        except BaseException as error:
+            # The policy stays only if the machines are deleted next, because controllers run until then.
+            if not (force and isinstance(error, Exception)):
+                await creation_block.allow_creation(api)
+            raise
+        return retained_disks
+
+
+async def _delete_load_balancers_and_disks(
+    api: rest.Client, progress: Progress, *, force: bool
+) -> dict[str, int]:
+    try:
         await load_balancer_cleanup.delete_load_balancers(api, progress)
-        return await disk_cleanup.delete_provisioned_disks(api, progress)
+    except errors.VerifyError:
+        if force:  # The cluster is deleted anyway, so this is the last chance for its disks.
+            await disk_cleanup.delete_provisioned_disks(api, progress)
+        raise
+    return await disk_cleanup.delete_provisioned_disks(api, progress)
+
+
+async def _require_nothing_recreated(api: rest.Client, progress: Progress) -> None:
+    progress("", "checking that no controller recreates a load balancer or a disk")
+    await asyncio.sleep(SETTLE_SECONDS)
+    services = await load_balancer_cleanup.list_load_balancer_services(api)
+    if services or await disk_cleanup.has_deletable_disks(api):
+        raise errors.VerifyError(
+            "a controller recreates load balancers or disks, and the API server does not enforce the "
+            f"ValidatingAdmissionPolicy {creation_block.NAME}, which would prevent that",
+            hint="turn that admission plugin on, or stop the controller; see: kubectl get service,pvc -A",
+        )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable
 
 from control_plane.api import errors as api_errors
@@ -18,10 +19,13 @@ from control_plane.api.resources import (
 )
 from control_plane.client import rest
 from kubeforge import errors
+from kubeforge.stages.builtin_objects import creation_block
 
 Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 300.0
 """Seconds for pods to stop and the cloud to delete their disks. It usually takes a minute."""
+PROVISIONING_SECONDS = 60.0
+"""Seconds for a driver to finish a disk that it has been asked for. Some PVCs never get one."""
 POLL_SECONDS = 1.0
 _PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 
@@ -29,8 +33,9 @@ _PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 async def delete_provisioned_disks(api: rest.Client, progress: Progress) -> dict[str, int]:
     """Delete the provisioned disks and wait for that. Return the retained ones with their GiB.
 
-    Raises: errors.VerifyError after DEADLINE; rest.Unavailable, api_errors.StatusError.
+    Raises: errors.VerifyError after TIMEOUT_SECONDS; rest.Unavailable, api_errors.StatusError.
     """
+    await _wait_for_provisioning(api, progress)
     if not _deletable_volumes(await _list_provisioned_volumes(api)):
         return _retained_disk_sizes(await _list_provisioned_volumes(api))
     # Without a StorageClass, pods that restart meanwhile get no new disks.
@@ -61,6 +66,30 @@ async def delete_provisioned_disks(api: rest.Client, progress: Progress) -> dict
             ),
         ) from None
     return _retained_disk_sizes(await _list_provisioned_volumes(api))
+
+
+async def _wait_for_provisioning(api: rest.Client, progress: Progress) -> None:
+    """Wait for the disks that are being created, because they exist before their PersistentVolumes do."""
+    deadline = time.monotonic() + PROVISIONING_SECONDS
+    while time.monotonic() < deadline:
+        volumes = (await api.list(PERSISTENT_VOLUMES)).items
+        owners = {(volume["spec"].get("claimRef") or {}).get("uid") for volume in volumes}
+        names = sorted(
+            f"{claim['metadata']['namespace']}/{name_of(claim)}"
+            for claim in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items
+            if creation_block.PROVISIONER_ANNOTATION in annotations_of(claim)
+            and not claim["spec"].get("volumeName")
+            and uid_of(claim) not in owners
+        )
+        if not names:
+            return
+        progress("", f"waiting for the disks that are being created for {', '.join(names)}")
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def has_deletable_disks(api: rest.Client) -> bool:
+    """Return whether `delete_provisioned_disks` would delete a disk."""
+    return bool(_deletable_volumes(await _list_provisioned_volumes(api)))
 
 
 async def _list_provisioned_volumes(api: rest.Client) -> list[Object]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import time
 from collections.abc import Callable
 
 from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object, is_deleting, name_of, namespace_of
 from control_plane.api.resources import SERVICES
 from control_plane.client import rest
+from kubeforge import errors
 
 Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 180.0
@@ -18,36 +20,33 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
 
 async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
-    """Delete the Services that have the load balancer finalizer, and wait up to DEADLINE.
+    """Delete the Services that have or are about to get a load balancer, and wait until they are gone.
 
-    A timeout is no error, because a remaining load balancer is noticed when the network cannot be deleted.
-
-    Raises: rest.Unavailable, api_errors.StatusError.
+    Raises: errors.VerifyError after TIMEOUT_SECONDS; rest.Unavailable, api_errors.StatusError.
     """
-    try:
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            await _delete_load_balancers(api, progress)
-    except TimeoutError:
-        progress(
-            "", f"the load balancers of some Services still exist after {TIMEOUT_SECONDS:.0f} s; continuing"
-        )
-
-
-async def _delete_load_balancers(api: rest.Client, progress: Progress) -> None:
-    deletion_requested: set[str] = set()
-    while True:
-        services = [
-            service["metadata"]
-            for service in (await api.list(SERVICES)).items
-            if FINALIZER in service["metadata"].get("finalizers", ())
-        ]
-        if not services:
-            return
-        names = ", ".join(sorted(f"{metadata['namespace']}/{metadata['name']}" for metadata in services))
+    deadline, last_error = time.monotonic() + TIMEOUT_SECONDS, ""
+    while services := await list_load_balancer_services(api):
+        names = ", ".join(sorted(f"{namespace_of(service)}/{name_of(service)}" for service in services))
+        if time.monotonic() > deadline:
+            raise errors.VerifyError(
+                f"the load balancers of {names} still exist after {TIMEOUT_SECONDS:.0f} s{last_error}",
+                hint="see kubectl describe service, and kubeforge logs -u cloud-controller-manager",
+            )
         progress("", f"deleting the load balancers of {names}")
-        for metadata in services:
-            if metadata["uid"] not in deletion_requested:
-                deletion_requested.add(metadata["uid"])
-                with contextlib.suppress(api_errors.StatusError):  # one that remains is listed again
-                    await api.delete(SERVICES, metadata["name"], metadata["namespace"])
+        for service in (service for service in services if not is_deleting(service)):
+            try:
+                await api.delete(SERVICES, name_of(service), namespace_of(service))
+            except api_errors.StatusError as error:  # A Service that remains is listed again.
+                if not api_errors.is_not_found(error):
+                    last_error = f" ({error.message})"
         await asyncio.sleep(POLL)
+
+
+async def list_load_balancer_services(api: rest.Client) -> list[Object]:
+    """Return the Services of type LoadBalancer, and those whose former load balancer still exists."""
+    return [
+        service
+        for service in (await api.list(SERVICES)).items
+        if service["spec"].get("type") == "LoadBalancer"
+        or FINALIZER in service["metadata"].get("finalizers", ())
+    ]
