@@ -18,13 +18,23 @@ from kubeforge.config import addons, schema
 
 BUILT_IN = "kubeforge"
 NONE = "none"
+VXLAN_PORT = 8472
+"""The UDP port of every plugin's tunnel, and the only one that cloud firewalls open for pod traffic.
+
+It is the default of flannel and Cilium. Calico is configured to use it.
+"""
+_VXLAN = f"udp {VXLAN_PORT}"
 
 
 class Plugin(msgspec.Struct, frozen=True, kw_only=True):
     """A third-party CNI plugin.
 
     `conflist` is its file in /etc/cni/net.d, `links` are the interfaces that it leaves behind, and `ipv6` is
-    whether it can be given an IPv6 pod CIDR.
+    whether it can be given an IPv6 pod CIDR. `traffic` is what its nodes send to each other, as a protocol
+    and a port, and `pod_traffic` is what its pods also send to nodes.
+
+    The host firewall forwards the pod CIDR for every plugin, because a plugin's own rules may come after
+    a rule that denies everything, and they do not count in firewalld.
     """
 
     conflist: str
@@ -32,6 +42,8 @@ class Plugin(msgspec.Struct, frozen=True, kw_only=True):
     addon: addons.AddonSettings
     links: tuple[str, ...] = ()
     ipv6: bool = False
+    traffic: tuple[str, ...] = ()
+    pod_traffic: tuple[str, ...] = ()
 
 
 _GITHUB_RAW_URL = "https://raw.githubusercontent.com"
@@ -50,6 +62,7 @@ PLUGINS = {
         ),
         links=("flannel.1", "flannel-v6.1", "cni0"),
         ipv6=True,
+        traffic=(_VXLAN,),
     ),
     "calico": Plugin(
         conflist="10-calico.conflist",
@@ -64,6 +77,8 @@ PLUGINS = {
             ),
         ),
         links=("vxlan.calico",),
+        # BGP, IP-in-IP, Typha and WireGuard. Its default VXLAN port is in use until an upgrade moves it.
+        traffic=(_VXLAN, "tcp 179", "4", "udp 4789", "tcp 5473", "udp 51820"),
     ),
     "cilium": Plugin(
         conflist="05-cilium.conflist",
@@ -76,6 +91,9 @@ PLUGINS = {
             ),
         ),
         links=("cilium_host", "cilium_vxlan"),
+        # Geneve, health checks and WireGuard. Hubble Relay is a pod that connects to each node.
+        traffic=(_VXLAN, "udp 6081", "tcp 4240", "icmp", "udp 51871"),
+        pod_traffic=("tcp 4244",),
     ),
 }
 
@@ -83,6 +101,33 @@ PLUGINS = {
 def is_third_party(settings: schema.ClusterSettings) -> bool:
     """Return whether a third-party plugin provides the pod network."""
     return settings.network.plugin != BUILT_IN
+
+
+def node_traffic(settings: schema.ClusterSettings) -> tuple[str, ...]:
+    """Return what the pod network sends between nodes. An unknown plugin may need any port."""
+    if not is_third_party(settings):
+        return (_VXLAN,) if settings.network.mode == "vxlan" else ()
+    if not (plugin := PLUGINS.get(settings.network.plugin)):
+        return ("all",)
+    return tuple(dict.fromkeys((*plugin.traffic, f"udp {_tunnel_port(settings)}")))
+
+
+def pod_traffic(settings: schema.ClusterSettings) -> tuple[str, ...]:
+    """Return what the plugin's own pods send to nodes."""
+    plugin = PLUGINS.get(settings.network.plugin)
+    return plugin.pod_traffic if plugin else ()
+
+
+def _tunnel_port(settings: schema.ClusterSettings) -> int:
+    """Return the tunnel's UDP port, which the values of Cilium's chart can change."""
+    for addon in settings.addons:
+        if addon.name == settings.network.plugin == "cilium" and addon.source_type == "chart":
+            port = str(addon.chart.values.get("tunnelPort"))
+            if port.isdecimal() and 0 < int(port) < 2**16:
+                return int(port)
+            if addon.chart.values.get("tunnelProtocol") == "geneve":
+                return 6081
+    return VXLAN_PORT
 
 
 def needs_addons(settings: schema.ClusterSettings) -> bool:
@@ -203,6 +248,12 @@ def validate_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[
 
 def plugin_warnings(settings: schema.ClusterSettings) -> Iterator[str]:
     """Yield what works differently than the plugin's users expect."""
+    port = _tunnel_port(settings)
+    if port != VXLAN_PORT and settings.provider not in ("none", "local", "libvirt"):
+        yield (
+            f"cilium's values move its tunnel to {port}/udp, but the cloud's firewall opens only "
+            f"{VXLAN_PORT}/udp, so pods cannot reach other nodes; set tunnelPort: {VXLAN_PORT}"
+        )
     if settings.network.plugin in ("calico", "cilium") and settings.dns.provider == "kubeforge":
         yield (
             f"{settings.network.plugin} finds no pods with the label k8s-app: kube-dns, because cluster-dns "

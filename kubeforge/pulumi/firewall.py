@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from kubeforge.config import cloud, monitoring
+from kubeforge.config import cloud, monitoring, network_plugins
 
 #: A machine role, or `balancer` for the cloud's API load balancer.
 Role = Literal["control_plane", "workers", "load_balancer", "bastion", "balancer"]
@@ -31,7 +31,7 @@ Peer = Literal[
 
 API = 6443
 SSH = 22
-VXLAN = 8472
+VXLAN = network_plugins.VXLAN_PORT
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True):

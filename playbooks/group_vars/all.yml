@@ -55,9 +55,8 @@ base_firewall_groups:
   control: "{{ kubeforge_control_plane_sources }}"
   routers: "{{ kubeforge_router_sources }}"
   pods: "{{ kubeforge_pod_cidr.split(',') }}"
-# A third-party CNI plugin manages the forwarding rules for pod traffic itself.
 base_firewall_pods: >-
-  {{ kubeforge_pod_cidr if kubeforge_manage_firewall and inventory_hostname in groups.cluster and kubeforge_network_plugin is not defined else '' }}
+  {{ kubeforge_pod_cidr if kubeforge_manage_firewall and inventory_hostname in groups.cluster else '' }}
 base_firewall_without_metadata: "{{ kubeforge_pod_cidr if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
 base_volume_packages: "{{ kubeforge_volume_packages | default([]) if inventory_hostname in groups.cluster else [] }}"
 base_apt_proxy: "{{ kubeforge_apt_proxy | default({}) }}"

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from control_plane.api.meta import Object
-from kubeforge.config import schema
+from kubeforge.config import network_plugins, schema
 
 _VXLAN_OVERHEAD_BYTES = 50
 """Bytes that flannel subtracts from its configured MTU."""
@@ -72,7 +72,7 @@ def _configure_calico(obj: Object, settings: schema.ClusterSettings) -> bool:
         "CALICO_IPV4POOL_VXLAN": "Always" if uses_vxlan else "Never",
     }
     if uses_vxlan:
-        desired_env["FELIX_VXLANPORT"] = "8472"  # the port that the firewall allows
+        desired_env["FELIX_VXLANPORT"] = str(network_plugins.VXLAN_PORT)
     pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
     for container in pod.get("containers") or ():
         if container.get("name") == "calico-node":

@@ -22,13 +22,6 @@ CONFIGURATION_PATH = "/etc/kubeforge/firewall.json"
 PROGRAM_PATH = "/etc/kubeforge/firewall.py"
 _NO_PYTHON = "its own firewall rules were not checked, because it has no Python yet"
 _FROM_MACHINES, _FROM_MACHINES_AND_PODS = ("machines",), ("machines", "pods")
-_PLUGIN_PORTS = {
-    "flannel": ("udp 8472",),
-    "calico": ("tcp 179", "4", "udp 4789", "tcp 5473", "udp 51820"),
-    "cilium": ("udp 8472", "udp 6081", "tcp 4240", "tcp 4244", "udp 51871"),
-    network_plugins.NONE: ("all",),
-}
-"""Each plugin's documented requirements. IP protocol 4 is IP-in-IP. An unknown plugin may need any port."""
 _ENCRYPTION_PORTS = {"none": (), "wireguard": ("udp 51820",), "ipsec": ("udp 500", "udp 4500", "50")}
 _PROTOCOL_NAMES = {"4": "IP-in-IP", "50": "ESP", "112": "VRRP", "icmp": "ICMP", "all": "all traffic"}
 _SOURCE_NAMES = {
@@ -103,12 +96,11 @@ def _api_server_port(settings: schema.ClusterSettings) -> str:
 
 def _pod_network_rules(settings: schema.ClusterSettings, machine: model.Machine) -> Iterator[Rule]:
     network = settings.network
-    if network_plugins.is_third_party(settings):
-        yield from _allow_rules(
-            f"network.plugin {network.plugin}", _FROM_MACHINES, *_PLUGIN_PORTS[network.plugin]
-        )
-    elif network.mode == "vxlan":
-        yield from _allow_rules("pod network", _FROM_MACHINES, "udp 8472")
+    purpose = (
+        f"network.plugin {network.plugin}" if network_plugins.is_third_party(settings) else "pod network"
+    )
+    yield from _allow_rules(purpose, _FROM_MACHINES, *network_plugins.node_traffic(settings))
+    yield from _allow_rules(purpose, _FROM_MACHINES_AND_PODS, *network_plugins.pod_traffic(settings))
     yield from _allow_rules("network.encryption", _FROM_MACHINES, *_ENCRYPTION_PORTS[network.encryption])
     if network.bgp.peers_for_labels(machine.labels):
         yield from _allow_rules("network.bgp", ("routers",), f"tcp {bgp.PORT}")
@@ -186,7 +178,7 @@ def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) 
         yield "add no rules, because manage_firewall is false"
         return
     yield from (rule.describe() for rule in machine_firewall_rules(inventory, machine))
-    if machine in inventory.cluster and not network_plugins.is_third_party(settings):
+    if machine in inventory.cluster:
         yield f"forward traffic from and to {settings.pod_cidr} (pods)"
 
 

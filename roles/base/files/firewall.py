@@ -354,6 +354,14 @@ def build_desired_chains(
     return chains
 
 
+def _end_of_chain(rules: list[str]) -> int:
+    """Return the index after the last rule, but before those that Calico keeps moving to the very end."""
+    others = [rule for rule in rules if not rule.startswith(f"-j {PREFIX}")]
+    while others and re.search(r'--comment "?cali:.* -j (ACCEPT|MARK)\b', others[-1]):
+        others.pop()
+    return len(others)
+
+
 def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
     """Return the lines for iptables-restore, or none if our chains are complete and in their places."""
     existing_chains = {name: rules for name, rules in chains.items() if name.startswith(PREFIX)}
@@ -366,8 +374,7 @@ def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
     desired_jumps: set[tuple[str, int, str]] = set()
     for hook in ("INPUT", "FORWARD"):
         if PREFIX + hook in wanted:
-            end = sum(not rule.startswith(f"-j {PREFIX}") for rule in chains[hook])
-            chain, index = default_verdict(chains, hook) or (hook, end)
+            chain, index = default_verdict(chains, hook) or (hook, _end_of_chain(chains[hook]))
             # Both hooks can end in the same chain, where the second jump then follows the first.
             desired_jumps.add(
                 (chain, index + sum(jump[0] == chain for jump in desired_jumps), f"-j {PREFIX}{hook}")

@@ -9,7 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import jinja2
@@ -18,9 +18,11 @@ import pytest
 import yaml
 
 from kubeforge import progress
+from kubeforge.config import network_plugins
 from kubeforge.inventory import load
 from kubeforge.stages import preparation
 from kubeforge.stages.context import Context, Outcome
+from kubeforge.stages.converge import firewall
 from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.preflight import stage as preflight
@@ -349,8 +351,9 @@ def test_public_ports_close_when_iptables_can_no_longer_read_the_table(machines,
     assert "KUBEFORGE" not in machines.node.exec("nft", "list", "ruleset")
 
 
-def test_ufw_rule_for_one_source_restricts_the_api_port(machines, tmp_path):
-    settings = tmp_path / "ufw"
+def stock_ufw(machines: Machines, directory: Path) -> Callable[[str], None]:
+    """Return a function that runs ufw on the node, with the package's default settings."""
+    settings = directory / "ufw"
     shutil.copytree("/usr/share/ufw/iptables", settings)
     shutil.copy("/usr/share/ufw/ufw.conf", settings)
     (settings / "applications.d").mkdir()
@@ -361,6 +364,67 @@ def test_ufw_rule_for_one_source_restricts_the_api_port(machines, tmp_path):
         machines.node.exec("unshare", "--mount", "sh", "-c", script)
 
     ufw("logging off")
+    return ufw
+
+
+def role_variables(directory: Path, plugin: str) -> dict[str, object]:
+    """Return the firewall variables of a node with this CNI plugin, as the playbooks compute them."""
+    settings = {"name": "c", "pod_cidr": "10.244.0.0/16", "network": {"plugin": plugin, "mode": "vxlan"}}
+    groups = {"control_plane": {"hosts": {"m1": {"ansible_host": "198.51.100.1"}}}}
+    path = directory / "inventory.yml"
+    path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": settings}, "children": groups}}))
+    inventory = load.load(path)
+    template = yaml.safe_load((_ROLE.parents[1] / "playbooks/group_vars/all.yml").read_text())
+    pods = jinja2.Template(template["base_firewall_pods"]).render(
+        network_plugins.ansible_variables(inventory.settings),
+        kubeforge_pod_cidr=settings["pod_cidr"],
+        kubeforge_manage_firewall=True,
+        inventory_hostname="m1",
+        groups={"cluster": ["m1"]},
+    )
+    rules = firewall.machine_firewall_rules(inventory, inventory.machines[0])
+    return {
+        "base_firewall_pods": pods,
+        "base_firewall_rules": msgspec.to_builtins(list(rules)),
+        "base_firewall_groups": {"machines": ["198.51.100.2"], "pods": [settings["pod_cidr"]]},
+    }
+
+
+@pytest.mark.parametrize("plugin", ["kubeforge", "flannel", "calico", "cilium", "none"])
+def test_pod_traffic_of_every_cni_plugin_passes_stock_ufw(machines, tmp_path, plugin):
+    stock_ufw(machines, tmp_path)("--force enable")
+    machines.firewall("start", **role_variables(tmp_path, plugin))
+    for space, peer, own, remote in (
+        (machines.node, "198.51.100.2", "10.244.0.1", "10.244.0.2"),
+        (machines.cloud, "198.51.100.1", "10.244.0.2", "10.244.0.1"),
+    ):
+        space.ip(
+            f"link add tunnel type vxlan id 1 remote {peer} dstport 8472",
+            f"addr add {own} peer {remote} dev tunnel",
+            "link set tunnel up",
+        )
+    machines.cloud.ip(f"route replace {_PODS} via 10.244.0.1")
+    assert machines.pod.call(lambda: query_server("10.244.0.2", 80)) == ["cloud", "10.244.1.5"]
+
+
+def test_calico_keeps_its_network_policies_and_the_end_of_the_forward_chain(machines, tmp_path):
+    last_rules = [
+        "-A FORWARD -m comment --comment cali:b -m mark --mark 0x10000/0x10000 -j ACCEPT",
+        "-A FORWARD -m comment --comment cali:c -j MARK --set-xmark 0x10000/0x10000",
+    ]
+    machines.iptables(
+        *("-P FORWARD DROP", "-N cali-FORWARD", "-A FORWARD -m comment --comment cali:a -j cali-FORWARD"),
+        *(f"-A cali-FORWARD -p tcp --dport 53 {_REJECT.removeprefix('-p tcp')}", *last_rules),
+    )
+    machines.firewall("start", **role_variables(tmp_path, "calico"))
+    # Calico would move its rules back to the end, and the two programs would never agree.
+    assert machines.node.exec("iptables", "-S", "FORWARD").replace('"', "").splitlines()[-2:] == last_rules
+    assert machines.pod.call(lambda: query_server("192.0.2.1", 80))[0] == "cloud"
+    assert reachable_addresses(machines.pod, "192.0.2.1", port=53) == []
+
+
+def test_ufw_rule_for_one_source_restricts_the_api_port(machines, tmp_path):
+    ufw = stock_ufw(machines, tmp_path)
     ufw("limit 22/tcp")
     ufw("--force enable")
     assert machines.firewall("start") == ""

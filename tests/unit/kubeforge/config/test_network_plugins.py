@@ -209,3 +209,13 @@ def test_network_variables_are_set_only_for_third_party_cni() -> None:
 def test_warns_if_network_policies_cannot_select_dns_pods(plugin: str, provider: Any, warns: bool) -> None:
     text = "".join(network_plugins.plugin_warnings(settings(plugin, dns=dns.DnsSettings(provider=provider))))
     assert ("dns.provider: coredns" in text) == warns
+
+
+@pytest.mark.parametrize(
+    ("values", "port"), [({}, 8472), ({"tunnelPort": 8473}, 8473), ({"tunnelProtocol": "geneve"}, 6081)]
+)
+def test_cilium_tunnel_port_is_opened_on_machines_and_warned_about_in_a_cloud(values, port) -> None:
+    addon = addons.AddonSettings(name="cilium", chart=addons.ChartSettings(name="cilium", values=values))
+    given = settings("cilium", provider="aws", addons=(addon,))
+    assert f"udp {port}" in network_plugins.node_traffic(given)
+    assert ("cloud's firewall" in "".join(network_plugins.plugin_warnings(given))) == (port != 8472)
