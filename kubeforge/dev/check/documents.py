@@ -15,6 +15,7 @@ import yaml
 from control_plane.api import yamltext
 from control_plane.api.meta import Object
 from kubeforge import errors
+from kubeforge.dev.check import list_items
 from kubeforge.dev.check.model import Finding
 from kubeforge.dev.check.sources import ManifestText
 from kubeforge.inventory import text as texts
@@ -141,10 +142,7 @@ def _parse_document(source: ManifestText, part: str, line_offset: int) -> Iterat
 def _expand_list_items(
     source: ManifestText, part: str, line_offset: int, value: Object, syntax_finding: Any
 ) -> Iterator[Manifest | Finding]:
-    items = value.get("items", ())
-    is_list = str(value.get("kind")).endswith("List") and (items is None or isinstance(items, list))
-    for index, obj in enumerate(items or ()) if is_list else [(-1, value)]:
-        item_path = "" if index < 0 else f"items[{index}]"
+    for item_path, obj in list_items.flatten(value):
         mapping = obj if isinstance(obj, dict) else {}
         missing_fields = [name for name in ("apiVersion", "kind") if not isinstance(mapping.get(name), str)]
         if missing_fields:

@@ -16,6 +16,7 @@ from control_plane.api import yamltext
 from control_plane.api.meta import Object
 from control_plane.api.resources import SECRETS
 from control_plane.client import rest
+from kubeforge.dev.check import list_items
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -36,8 +37,20 @@ class Release(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> list[Object]:
-    """Parse the objects in a multi-document YAML text. Raises: ValueError."""
-    return [document for document in yamltext.load_all(text.encode()) if isinstance(document, dict)]
+    """Parse the objects in a multi-document YAML text, with lists expanded. Raises: ValueError.
+
+    What has no type or name cannot be looked up, and is left to Helm.
+    """
+    return [
+        obj
+        for document in yamltext.load_all(text.encode())
+        for _, obj in list_items.flatten(document)
+        if isinstance(obj, dict)
+        and obj.get("apiVersion")
+        and obj.get("kind")
+        and isinstance(obj.get("metadata"), dict)
+        and obj["metadata"].get("name")
+    ]
 
 
 async def list_revisions(api: rest.Client, name: str, namespace: str) -> list[Release]:

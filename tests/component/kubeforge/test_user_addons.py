@@ -343,6 +343,34 @@ def test_chart_addon_is_installed_and_removed_as_helm_release(
     assert json.loads(site.run("helm", "list", "-A", "-o", "json")) == []
 
 
+def _list_of(*items: Any, kind: str = "List") -> dict[str, Any]:
+    return {"apiVersion": "v1", "kind": kind, "items": list(items) or None}
+
+
+def _config_map(name: str) -> dict[str, Any]:
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": "1"}}
+
+
+def test_chart_may_render_lists(site: InventoryDirectory, chart: dict[str, Any]) -> None:
+    untyped = {"metadata": {"name": "b"}, "data": {"a": "1"}}
+    lists = _list_of(_config_map("a")), "# nothing", _list_of(untyped, kind="ConfigMapList")
+    site.write("chart/templates/all.yaml", *lists, {**_list_of(), "items": []})
+    assert {"shop: create ConfigMap shop/a", "shop: create ConfigMap shop/b"} <= set(site.plan(chart))
+    site.up(chart)
+    assert (site.up(chart), site.plan(chart)) == (([], ()), {})
+    site.run("kubectl", "delete", "configmap", "b", "-n", "shop")
+    assert "shop: create ConfigMap shop/b" in site.plan(chart)
+    assert "shop: uninstall Release shop/shop" in site.plan()
+
+
+def test_manifests_may_contain_nested_lists(site: InventoryDirectory) -> None:
+    untyped = _list_of({"metadata": {"name": "b"}}, kind="ConfigMapList")
+    nested = _list_of(None, _list_of(_config_map("a"), untyped), _list_of())
+    addon = {"name": "lists", "manifests": [site.write("lists.yaml", nested, "", "null")]}
+    assert sorted(site.up(addon)[0]) == ["create ConfigMap default/a", "create ConfigMap default/b"]
+    assert site.plan(addon) == {}
+
+
 def test_unready_chart_reports_reason(site: InventoryDirectory, chart: dict[str, Any]) -> None:
     site.write("chart/templates/bad.yaml", _workload("Deployment", "bad", app="bad"))
     with pytest.raises(errors.VerifyError) as failed:
