@@ -70,9 +70,7 @@ You can set these on a machine, in addition to Ansible's variables such as `ansi
 Labels and taints must be valid in Kubernetes. YAML's `true` becomes the label value `True`, and `1.10`
 becomes `1.1`, so quote such values. Control-plane nodes are tainted if the cluster has workers.
 
-As with kubeadm, taints apply only when a node registers; use `kubectl taint` to change an existing node.
-`up` adds and updates labels, but does not remove them. Remove a label from the inventory, run `up`, and then
-run `kubectl label node NAME KEY-`.
+`up` adds, updates and removes [labels and taints](operate.md#built-in-objects-labels-and-taints) on existing nodes.
 """
 
 

@@ -1,14 +1,38 @@
-"""Decides which labels `up` sets on each Node, including the control plane's role label. No I/O."""
+"""Decides which labels and taints `up` sets on each Node, and which it removes. No I/O.
+
+An annotation on the Node records those that came from the inventory, so that others' are never removed.
+"""
 
 from __future__ import annotations
 
-from control_plane.api.meta import Object
-from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests
+from collections.abc import Mapping
 
+import msgspec
+
+from control_plane.api.meta import Object, annotations_of, labels_of
+from kubeforge.inventory import model
+from kubeforge.stages.builtin_objects import field_ownership
+
+RECORD_ANNOTATION = "kubeforge.io/applied"
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
 DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
 """Excludes control-plane nodes from load balancers, in clusters that have workers."""
+_KEPT_LABELS = ("kubernetes.io/hostname", "kubernetes.io/os", "kubernetes.io/arch", "kubeforge.io/adopted")
+"""Labels that a Node needs even if the inventory stops setting them, and that of an open adoption."""
+_STARTUP_TAINT_PREFIXES = (
+    "startup-taint.cluster-autoscaler.kubernetes.io/",
+    "ignore-taint.cluster-autoscaler.kubernetes.io/",
+    "node.cloudprovider.kubernetes.io/",
+    "readiness.k8s.io/",
+)
+_STARTUP_TAINT_SUFFIX = "not-ready"
+
+
+class _Record(msgspec.Struct, frozen=True):
+    """The labels and taints that the inventory had at the last `up`."""
+
+    labels: dict[str, str] = {}
+    taints: list[dict[str, str]] = []
 
 
 def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str, str]:
@@ -20,9 +44,57 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
 
 
 def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
-    """Return the patch that adds and updates labels. It removes none, because others may have set them."""
-    desired_fields = {"metadata": {"labels": node_labels(inventory, machine)}}
-    return (
-        manifests.merge_patch(desired_fields, {"metadata": {"labels": node["metadata"].get("labels") or {}}})
-        or {}
-    )
+    """Return the merge patch that gives a Node the inventory's labels and taints, or an empty one.
+
+    It replaces the list of taints, so it is valid only for this resourceVersion of the Node.
+    """
+    previous = _read_record(node)
+    taints = [_normalize(taint) for taint in inventory.node_taints(machine)]
+    desired = _Record(node_labels(inventory, machine), taints)
+    actual_labels = labels_of(node)
+    labels: dict[str, str | None] = {
+        key: None
+        for key, value in previous.labels.items()
+        if key not in desired.labels and key not in _KEPT_LABELS and actual_labels.get(key) == value
+    }
+    labels |= {key: value for key, value in desired.labels.items() if actual_labels.get(key) != value}
+    metadata: Object = {"labels": labels} if labels else {}
+    record = msgspec.json.encode(desired, order="sorted").decode()
+    if annotations_of(node).get(RECORD_ANNOTATION) != record:
+        metadata["annotations"] = {RECORD_ANNOTATION: record}
+    result: Object = {"metadata": metadata} if metadata else {}
+    actual_taints = (node.get("spec") or {}).get("taints") or []
+    if (new_taints := _merge_taints(actual_taints, previous, desired)) != actual_taints:
+        result["spec"] = {"taints": new_taints}
+    return result
+
+
+def _merge_taints(actual: list[Object], previous: _Record, desired: _Record) -> list[Object]:
+    """Return the Node's new taints. A Node has one taint for each pair of key and effect."""
+    enforced = {(taint["key"], taint["effect"]): taint for taint in desired.taints if not _is_startup(taint)}
+    kept = [
+        taint
+        for taint in actual
+        if _normalize(taint) in desired.taints
+        or (_normalize(taint) not in previous.taints and (taint["key"], taint["effect"]) not in enforced)
+    ]
+    present = {(taint["key"], taint["effect"]) for taint in kept}
+    return kept + [taint for identity, taint in enforced.items() if identity not in present]
+
+
+def _is_startup(taint: Mapping[str, str]) -> bool:
+    """Return whether an agent removes this taint once a new node is ready, so that it must not come back."""
+    return taint["key"].startswith(_STARTUP_TAINT_PREFIXES) or taint["key"].endswith(_STARTUP_TAINT_SUFFIX)
+
+
+def _normalize(taint: Mapping[str, str]) -> dict[str, str]:
+    return {field: taint[field] for field in ("key", "value", "effect") if taint.get(field)}
+
+
+def _read_record(node: Object) -> _Record:
+    """Return a Node's record. Without a valid one, only the labels that KubeForge patched are its own."""
+    try:
+        return msgspec.json.decode(annotations_of(node).get(RECORD_ANNOTATION, ""), type=_Record)
+    except msgspec.DecodeError:
+        patched = field_ownership.patched_fields(node).get("f:metadata", {}).get("f:labels", {})
+        return _Record({key: value for key, value in labels_of(node).items() if f"f:{key}" in patched})

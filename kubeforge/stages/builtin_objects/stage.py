@@ -22,7 +22,14 @@ from control_plane.client import rest
 from kubeforge import errors, resources
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests, node_labeling, snapshot_crds
+from kubeforge.stages.builtin_objects import (
+    applying,
+    manifests,
+    metal_services,
+    node_labeling,
+    pruning,
+    snapshot_crds,
+)
 from kubeforge.stages.builtin_objects.admin_client import (
     FIELD_MANAGER,
     client,
@@ -123,8 +130,7 @@ async def _run_stage(
         progress("", "waiting for the API")
         await wait_for_api_ready(api, API_DEADLINE)
         progress("", "applying manifests")
-        changes = await _apply_objects(api, inventory, state, token, dry_run=False)
-        changes += await _remove_managed_objects(api, manifests.RETIRED_OBJECTS, dry_run=False)
+        changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
         changes += await _label_nodes(api, inventory, progress, limit)
         await _delete_bootstrap_tokens(api)
     return tuple(changes)
@@ -160,15 +166,14 @@ async def _apply_when_api_ready(
 async def _plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
     async with client(state) as api:
         await api.raw("GET", "/readyz")
-        changes = await _apply_objects(api, inventory, state, "", dry_run=True)
-        changes += await _remove_managed_objects(api, manifests.RETIRED_OBJECTS, dry_run=True)
+        changes = await _apply_objects(api, inventory, state, "", dry_run=True, prunes=True)
         nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
         for machine in inventory.cluster:
             node = nodes.get(machine.name)
             if node is None:
                 changes.append(Change(name=f"Node {machine.name}", action="join"))
             elif patch := node_labeling.patch(inventory, machine, node):
-                changes.append(Change(name=f"Node {machine.name}", action="label", patch=patch))
+                changes.append(_node_change(machine.name, patch))
     return tuple(changes)
 
 
@@ -180,7 +185,12 @@ async def _apply_objects(
     *,
     dry_run: bool,
     removes: bool = True,
+    prunes: bool = False,
 ) -> list[Change]:
+    """Apply the objects. `removes` deletes those of disabled features, and `prunes` all other unwanted ones.
+
+    Machines on an older release may still need objects that this release does not have.
+    """
     joining_nodes = {path.parent.name for path in state.machines_dir.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")}
     expiration = datetime.datetime.now(datetime.UTC) + TOKEN_TTL
     ca = (state.pki_dir / "ca.crt").read_bytes()
@@ -205,11 +215,16 @@ async def _apply_objects(
             api, obj, manifests.MANAGED_BY_LABEL
         ) or await _is_adopted_kubeadm_config(api, obj):
             continue
-        change = await apply_object(api, obj, dry_run=dry_run)
+        await _keep_joining_nodes(api, obj)
+        change = await apply_object(api, obj, dry_run=dry_run, manager=applying.BUILTIN_MANAGER)
         if change is not None:
             changes.append(change)
     if not dry_run:
         state.uninitialized_marker.unlink(missing_ok=True)
+    if prunes and not inventory.cloud_provider and await metal_services.had_controller(api):
+        released_names = await metal_services.release(api, dry_run=dry_run)
+        changes += [Change(name=name, action="release the address of") for name in released_names]
+        values["optional"]["cloud_provider"] = "metal"
     leftovers = manifests.disabled_addon_objects(directory, values) if removes else []
     if removes:
         classes = (await api.list(api_resources.RUNTIME_CLASSES)).items
@@ -221,7 +236,24 @@ async def _apply_objects(
         ]
     if removes and inventory.settings.dns.provider == "coredns":
         changes += await _remove_dns_slices(api, dry_run=dry_run)
+    if prunes:
+        leftovers += [*manifests.RETIRED_OBJECTS, *await pruning.unwanted_objects(api, objects)]
+    unique_leftovers = {manifests.display_name(obj): obj for obj in leftovers}.values()
+    leftovers = sorted(unique_leftovers, key=pruning.deletion_rank)
     return changes + await _remove_managed_objects(api, leftovers, dry_run=dry_run)
+
+
+async def _keep_joining_nodes(api: rest.Client, obj: Object) -> None:
+    """In a run without a bootstrap token, keep the list of nodes that restricts an earlier run's token."""
+    name = "kubeforge-machines"
+    if (obj["kind"], obj["metadata"]["name"]) != ("ConfigMap", name) or "joining" in obj["data"]:
+        return
+    existing = await api.list(
+        api_resources.CONFIG_MAPS, "kube-system", field_selector=f"metadata.name={name}"
+    )
+    for config_map in existing.items:
+        if joining := (config_map.get("data") or {}).get("joining"):
+            obj["data"]["joining"] = joining
 
 
 async def _is_adopted_kubeadm_config(api: rest.Client, obj: Object) -> bool:
@@ -282,8 +314,13 @@ async def _delete_bootstrap_tokens(api: rest.Client) -> None:
         await _remove_if_managed(api, secret, dry_run=False)
 
 
-async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) -> Change | None:
-    """Create or update an object. Return the change, or None if it is up to date."""
+async def apply_object(
+    api: rest.Client, obj: Object, *, dry_run: bool = False, manager: str = FIELD_MANAGER
+) -> Change | None:
+    """Create or update an object. Return the change, or None if it is up to date.
+
+    Only objects of `applying.BUILTIN_MANAGER` are pruned.
+    """
     resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
     meta = obj["metadata"]
     namespace = meta.get("namespace", "")
@@ -293,26 +330,19 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
         if not api_errors.is_not_found(error):
             raise
         if not dry_run:
-            try:
-                await snapshot_crds.create(api, resource, obj, namespace)
-            except api_errors.StatusError as conflict:
-                if not api_errors.is_already_exists(conflict):
-                    raise
+            await applying.create(api, obj, manager)
         return Change(name=manifests.display_name(obj), action="create", addon=_addon_name(obj), patch=obj)
-    desired_obj = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
     if immutable_fields := _immutable_changes(obj, actual_obj):
         # Existing volumes do not need their StorageClass.
         if not dry_run:
             await api.delete(resource, meta["name"], namespace)
-            await snapshot_crds.create(api, resource, obj, namespace)
+            await applying.create(api, obj, manager)
         return Change(
             name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=immutable_fields
         )
-    patch = manifests.merge_patch(desired_obj, actual_obj)
-    if patch is None:
+    patch = await applying.update(api, obj, actual_obj, manager, dry_run=dry_run)
+    if not patch:
         return None
-    if not dry_run:
-        await api.patch(resource, meta["name"], patch, namespace, field_manager=FIELD_MANAGER)
     return Change(name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=patch)
 
 
@@ -357,9 +387,8 @@ async def _label_nodes(
         for name in [name for name in pending_machines if name in nodes]:
             machine = pending_machines.pop(name)
             progress(name, "joined")
-            if patch := node_labeling.patch(inventory, machine, nodes[name]):
-                await api.patch(api_resources.NODES, name, patch, field_manager=FIELD_MANAGER)
-                changes.append(Change(name=f"Node {name}", action="label", patch=patch))
+            if patch := await _patch_node(api, inventory, machine, nodes[name]):
+                changes.append(_node_change(name, patch))
         if not pending_machines:
             break
         limit.observe_state(len(pending_machines))
@@ -372,6 +401,29 @@ async def _label_nodes(
             progress(name, "joining")
         await asyncio.sleep(limit.poll_interval)
     return changes
+
+
+async def _patch_node(
+    api: rest.Client, inventory: model.Inventory, machine: model.Machine, node: Object
+) -> Object:
+    """Update a Node's labels and taints without losing a concurrent change, and return the patch."""
+    attempts_left = applying.CONFLICT_ATTEMPTS
+    while patch := node_labeling.patch(inventory, machine, node):
+        precondition = {"resourceVersion": node["metadata"]["resourceVersion"]} if "spec" in patch else {}
+        request = {**patch, "metadata": patch.get("metadata", {}) | precondition}
+        try:
+            await api.patch(api_resources.NODES, machine.name, request, field_manager=FIELD_MANAGER)
+            break
+        except api_errors.StatusError as error:
+            attempts_left -= 1
+            if not api_errors.is_conflict(error) or not attempts_left:
+                raise
+        node = await api.get(api_resources.NODES, machine.name)
+    return patch
+
+
+def _node_change(name: str, patch: Object) -> Change:
+    return Change(name=f"Node {name}", action="taint" if "spec" in patch else "label", patch=patch)
 
 
 def _join_sorted(names: Iterable[str]) -> str:

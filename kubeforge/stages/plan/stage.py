@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import json
+import re
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
@@ -42,6 +43,7 @@ from kubeforge.state.remote import renewals
 
 Progress = Callable[[str, str], None]
 _COPIED_DIRECTORIES = ("pki", "files", "ansible", "machines")
+_REMOVED_KEY = re.compile(r'(.*"): null,?')
 
 
 def run(
@@ -425,4 +427,8 @@ def _plan_addons(
 
 
 def _format_patch(patch: dict[str, Any]) -> str:
-    return "\n".join(f"+{line}" for line in json.dumps(patch, indent=2).splitlines()) if patch else ""
+    """Format a merge patch as a diff, in which null is a removed key."""
+    lines = json.dumps(patch, indent=2).splitlines() if patch else []
+    return "\n".join(
+        f"-{removed[1]}" if (removed := _REMOVED_KEY.fullmatch(line)) else f"+{line}" for line in lines
+    )

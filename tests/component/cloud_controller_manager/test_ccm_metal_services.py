@@ -19,6 +19,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, NODES, SERVICES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
+from kubeforge.stages.builtin_objects import metal_services
 
 _ROOT = Path(__file__).parents[3]
 _SECONDS = 60.0
@@ -156,3 +157,13 @@ async def test_service_requests_address_or_pool_and_releases_it_on_type_change(c
 
         await eventually(is_address_released, "an ordinary Service")
         await wait_for_address(cluster, "same", "198.51.100.1")
+
+
+async def test_up_releases_services_once_the_manager_is_removed(cluster: Cluster) -> None:
+    with cluster.running_manager():
+        await cluster.create("one")
+        await wait_for_address(cluster, "one", "192.0.2.100")
+    assert await metal_services.release(cluster.client, dry_run=False) == ["Service default/one"]
+    assert await cluster.address("one") == ""
+    await cluster.client.delete(SERVICES, "one", "default")
+    assert await cluster.is_deleted("one")

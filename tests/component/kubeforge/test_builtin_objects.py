@@ -1,0 +1,253 @@
+"""Built-in objects, labels and taints follow the inventory, and what others added stays."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kubeforge import resources
+from kubeforge.inventory import load, model
+from kubeforge.stages.builtin_objects import admin_client, manifests, pruning, stage
+from kubeforge.state import local as states
+from tests.component.apiserver.running_server import Launcher, RunningServer
+
+_RUNTIME = "/apis/node.k8s.io/v1/runtimeclasses/kata"
+_CLASS = "/apis/networking.k8s.io/v1/ingressclasses/kubeforge-nginx"
+_COREDNS = "/apis/apps/v1/namespaces/kube-system/deployments/coredns"
+_MAPS = "/api/v1/namespaces/kube-system/configmaps"
+_NODE = "/api/v1/nodes/w1"
+_BASE = {"node_storage": {"enabled": False}, "metrics_server": False, "dns": {"provider": "coredns"}}
+_KATA = {"path": "/usr/bin/kata"}
+_FULL = {
+    "runtimes": {"kata": {**_KATA, "overhead": {"cpu": "250m"}, "node_selector": {"a": "1", "b": "2"}}},
+    "gateway": {"enabled": True, "nginx_class": True, "default_certificate": "a/b", "external_names": True},
+}
+_REDUCED = {"runtimes": {"kata": _KATA}, "gateway": {"enabled": True, "nginx_class": True}}
+
+
+class Cluster:
+    """Runs the stage against an API server, each time from a new admin host."""
+
+    def __init__(self, server: RunningServer, directory: Path) -> None:
+        self.server, self.admin, self._directory = server, server.admin, directory
+        self._kubeconfig = server.kubeconfig()
+        self._numbers = itertools.count()
+
+    def admin_host(
+        self, settings: dict[str, Any], **worker: Any
+    ) -> tuple[model.Inventory, states.ClusterState]:
+        state = states.ClusterState(self._directory / f"admin-{next(self._numbers)}")
+        state.pki_dir.mkdir(parents=True)
+        shutil.copy(self._kubeconfig, state.super_admin_kubeconfig)
+        shutil.copy(self.server.authority.cafile, state.pki_dir / "ca.crt")
+        first = {"ansible_host": "192.0.2.11", "kubeforge_node_labels": {"a": "1", "b": "2"}}
+        groups = {
+            "control_plane": {"hosts": {"cp1": first}},
+            "workers": {"hosts": {"w1": {"ansible_host": "192.0.2.12", **worker}}},
+        }
+        path = state.root / "cluster.yml"
+        variables = {"kubeforge": _BASE | settings}
+        path.write_text(yaml.safe_dump({"all": {"vars": variables, "children": groups}}))
+        return load.load(path), state
+
+    def converge(self, settings: dict[str, Any], **worker: Any) -> dict[str, Any]:
+        """Run `up`, check that `plan` predicted it and is empty afterwards, and return the plan."""
+        planned = stage.plan_changes(*self.admin_host(settings, **worker))
+        changes = stage.run(*self.admin_host(settings, **worker), "", lambda *_: None)
+        assert {(one.action, one.name) for one in planned} == {(one.action, one.name) for one in changes}
+        assert stage.plan_changes(*self.admin_host(settings, **worker)) == ()
+        return {f"{change.action} {change.name}": change.patch for change in planned}
+
+    def get(self, path: str) -> Any:
+        response = self.admin.get(path)
+        assert response.status == 200, response.body
+        return response.json
+
+    def edit(self, path: str, patch: dict[str, Any]) -> None:
+        response = self.admin.merge_patch(f"{path}?fieldManager=someone", patch)
+        assert response.status == 200, response.body
+
+    def install_as_earlier_release(self, settings: dict[str, Any]) -> None:
+        """Write the objects with create and merge patches, as releases up to 0.4 do."""
+        inventory, state = self.admin_host(settings)
+        values = manifests.template_values(inventory, (state.pki_dir / "ca.crt").read_bytes(), "", "")
+
+        async def install() -> None:
+            async with admin_client.client(state) as api:
+                for obj in manifests.render(resources.path("templates/addons"), values):
+                    resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
+                    name, namespace = obj["metadata"]["name"], obj["metadata"].get("namespace", "")
+                    response = self.admin.get(resource.path(namespace, name))
+                    if response.status == 404:
+                        await api.create(resource, obj, namespace)
+                    elif patch := manifests.merge_patch(obj, response.json):
+                        await api.patch(resource, name, patch, namespace, field_manager="kubeforge")
+
+        asyncio.run(install())
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    directory = tmp_path_factory.mktemp("builtin")
+    launcher = Launcher(directory)
+    try:
+        instance = Cluster(launcher(), directory)
+        for name in ("cp1", "w1"):
+            node = {"metadata": {"name": name, "labels": {"theirs": "1"}}}
+            assert instance.admin.post("/api/v1/nodes", node).status == 201
+        yield instance
+    finally:
+        launcher.close()
+
+
+def test_removed_keys_leave_objects_of_an_earlier_release(cluster: Cluster) -> None:
+    for attempt in ("upgrade", "upgrade after a rollback"):
+        cluster.install_as_earlier_release(_FULL)
+        cluster.edit(_CLASS, {"metadata": {"annotations": {"example.com/note": attempt}}})
+        coredns = cluster.get(_COREDNS)
+        plan = cluster.converge(_REDUCED)
+        assert {name for name in plan if name.startswith("update")} == {
+            "update RuntimeClass kata",
+            "update IngressClass kubeforge-nginx",
+        }
+        assert plan["update RuntimeClass kata"] == {"overhead": None, "scheduling": None}
+        assert not {"overhead", "scheduling"} & set(cluster.get(_RUNTIME))
+        assert cluster.get(_CLASS)["metadata"]["annotations"] == {
+            "kubeforge.io/also-serves": "nginx",
+            "example.com/note": attempt,
+        }
+        assert cluster.get(_COREDNS)["metadata"]["generation"] == coredns["metadata"]["generation"]
+
+
+def test_removed_keys_leave_applied_objects(cluster: Cluster) -> None:
+    runtime = _FULL["runtimes"]["kata"]
+    cluster.converge({"runtimes": {"kata": runtime}})
+    assert cluster.converge({"runtimes": {"kata": {**runtime, "node_selector": {"a": "1"}}}}) == {
+        "update RuntimeClass kata": {"scheduling": {"nodeSelector": {"b": None}}}
+    }
+    cluster.converge({"runtimes": {"kata": _KATA}})
+    assert not {"overhead", "scheduling"} & set(cluster.get(_RUNTIME))
+
+
+def test_second_up_writes_nothing(cluster: Cluster) -> None:
+    def revision() -> str:
+        return cluster.admin.post(_MAPS, {"metadata": {"generateName": "clock-"}}).json["metadata"][
+            "resourceVersion"
+        ]
+
+    settings = {"node_storage": {"enabled": True}, "monitoring": {"enabled": True}}
+    stage.run(*cluster.admin_host(settings), "abcdef.0123456789abcdef", lambda *_: None)
+    before = int(revision())
+    assert cluster.converge(settings) == {}
+    for resource in manifests.RESOURCES.values():
+        response = cluster.admin.get(
+            f"{resource.path()}?labelSelector=app.kubernetes.io/managed-by=kubeforge"
+        )
+        for obj in response.json.get("items", ()) if response.status == 200 else ():
+            if resource.kind not in ("CustomResourceDefinition", "ValidatingAdmissionPolicy"):  # their status
+                assert int(obj["metadata"]["resourceVersion"]) < before, obj["metadata"]["name"]
+    assert "abcdef" in cluster.get(f"{_MAPS}/kubeforge-machines")["data"]["joining"]
+    assert "delete StorageClass node-storage" in cluster.converge({})
+
+
+def test_edit_that_cannot_be_merged_is_reverted(cluster: Cluster) -> None:
+    cluster.converge({})
+    path = "/api/v1/namespaces/kube-system/services/kube-dns"
+    ports = cluster.get(path)["spec"]["ports"]
+    cluster.edit(path, {"spec": {"ports": [{**ports[0], "port": 54}, *ports[1:]]}})
+    assert list(cluster.converge({})) == ["update Service kube-system/kube-dns"]
+    assert cluster.get(path)["spec"]["ports"] == ports
+
+
+def test_every_kind_in_the_templates_is_pruned() -> None:
+    texts = [path.read_text() for path in resources.path("templates/addons").glob("*.j2")]
+    kinds = {kind for text in texts for kind in re.findall(r"^kind: (\w+)", text, re.MULTILINE)}
+    assert kinds - {kind for _, kind in pruning.KINDS} == {"CustomResourceDefinition", "Secret"}
+
+
+def test_only_recorded_objects_are_pruned(cluster: Cluster) -> None:
+    cluster.converge({})
+    metadata = {"namespace": "kube-system", "labels": manifests.MANAGED_BY}
+    retired, record = (
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, **metadata}, "data": {"a": "b"}}
+        for name in ("retired", "record")
+    )
+
+    async def create() -> None:
+        async with admin_client.client(cluster.admin_host({})[1]) as api:
+            await stage.apply_object(api, retired, manager="kubeforge-builtin")
+            await stage.apply_object(api, record)
+
+    asyncio.run(create())
+    assert cluster.admin.post(_MAPS, {"metadata": {"name": "copy", **metadata}}).status == 201
+    assert list(cluster.converge({})) == ["delete ConfigMap kube-system/retired"]
+
+
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+def test_removing_metal_load_balancer_releases_services(
+    cluster: Cluster, is_from_earlier_release: bool
+) -> None:
+    install = cluster.install_as_earlier_release if is_from_earlier_release else cluster.converge
+    install({"metal_load_balancer": {"addresses": ["192.0.2.100-192.0.2.101"]}})
+    services, ours = "/api/v1/namespaces/default/services", "cloud-controller-manager"
+    finalizers = {"metadata": {"finalizers": ["service.kubernetes.io/load-balancer-cleanup"]}}
+    status = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.100"}]}}}
+    for name, manager in (("web", ours), ("deleted", ours), ("foreign", "someone")):
+        service = {"metadata": {"name": name}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}}
+        cluster.admin.post(services, service)
+        for path, patch in ((name, finalizers), (f"{name}/status", status)):
+            assert cluster.admin.merge_patch(f"{services}/{path}?fieldManager={manager}", patch).status == 200
+    cluster.admin.request("DELETE", f"{services}/deleted")
+    assert "delete ClusterRole system:cloud-controller-manager" in cluster.converge({})
+    web, foreign = cluster.get(f"{services}/web"), cluster.get(f"{services}/foreign")
+    assert not web["metadata"].get("finalizers") and not web["status"]["loadBalancer"]
+    assert foreign["metadata"]["finalizers"] and foreign["status"]["loadBalancer"]
+    assert cluster.admin.get(f"{services}/deleted").status == 404
+
+
+def test_labels_and_taints_follow_the_inventory(cluster: Cluster) -> None:
+    def taints() -> set[str]:
+        found = cluster.get(_NODE)["spec"].get("taints", ())
+        return {f"{taint['key']}={taint.get('value', '')}:{taint['effect']}" for taint in found}
+
+    foreign_taint = {"key": "use", "value": "theirs", "effect": "PreferNoSchedule"}
+    cluster.edit(_NODE, {"spec": {"taints": [foreign_taint]}})
+    cluster.converge(
+        {},
+        kubeforge_node_labels={"rack": "1", "disk": "ssd"},
+        kubeforge_node_taints=["use=a:NoSchedule", "gpu:NoExecute", "example.com/agent-not-ready:NoExecute"],
+    )
+    assert taints() == {"use=theirs:PreferNoSchedule", "use=a:NoSchedule", "gpu=:NoExecute"}
+    cluster.converge({}, kubeforge_node_labels={"rack": "2"}, kubeforge_node_taints=["use=b:NoSchedule"])
+    assert taints() == {"use=theirs:PreferNoSchedule", "use=b:NoSchedule"}
+    assert cluster.get(_NODE)["metadata"]["labels"] == {"theirs": "1", "rack": "2"}
+    cluster.converge({})
+    assert taints() == {"use=theirs:PreferNoSchedule"}
+    assert cluster.get(_NODE)["metadata"]["labels"] == {"theirs": "1"}
+
+
+def test_labels_that_an_earlier_release_patched_are_removed(cluster: Cluster) -> None:
+    cluster.edit(_NODE, {"metadata": {"annotations": None}})
+    patch = {"metadata": {"labels": {"old": "1", "kubeforge.io/adopted": "true"}}}
+    assert cluster.admin.merge_patch(f"{_NODE}?fieldManager=kubeforge", patch).status == 200
+    cluster.converge({})
+    assert cluster.get(_NODE)["metadata"]["labels"].keys() & {"old", "kubeforge.io/adopted"} == {
+        "kubeforge.io/adopted"
+    }
+
+
+def test_kubelet_cannot_forge_the_record_to_lose_a_taint(cluster: Cluster) -> None:
+    cluster.converge({})
+    kubelet = cluster.server.user("system:node:w1", "system:nodes")
+    for path, value in itertools.product((_NODE, f"{_NODE}/status"), ('{"taints": []}', None)):
+        patch = {"metadata": {"annotations": {"kubeforge.io/applied": value}}}
+        assert b"may not change the annotation" in kubelet.merge_patch(path, patch).body
+    assert kubelet.merge_patch(_NODE, {"metadata": {"annotations": {"other": "1"}}}).status == 200
