@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +19,7 @@ from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.cli import common, inventories, machine_lookup
 from kubeforge.inventory import model
-from kubeforge.operations.images import archives, engines, listing, nodes, push, references, save
+from kubeforge.operations.images import archives, cri, engines, listing, nodes, push, references, save
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -44,8 +45,12 @@ Plain = Annotated[bool, typer.Option("--plain", help="Print plain lines even on 
 @inventories.with_inventory_options
 def show(machine: Machines = None, inventory: common.InventoryOption = None) -> None:
     """List the images on the nodes, with their sizes and the containers that use them."""
-    _, state, selected_machines = _select_nodes(inventory, machine)
-    node_contents = nodes.run_on_machines(selected_machines, state, nodes.read_containerd_contents)
+    cluster_inventory, state, selected_machines = _select_nodes(inventory, machine)
+    if endpoint := cri.other_runtime_endpoint(cluster_inventory.settings):
+        read = functools.partial(cri.read_contents, endpoint=endpoint)
+        node_contents = nodes.run_on_machines(selected_machines, state, read)
+    else:
+        node_contents = nodes.run_on_machines(selected_machines, state, nodes.read_containerd_contents)
     rows = listing.image_rows(node_contents)
     output_table = _new_table("IMAGE", "SIZE", "CONTAINERS", "ON")
     for row in rows:
@@ -81,7 +86,8 @@ def send(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Send images to the nodes that lack them: `kubeforge images push app.tar team/app:1`."""
-    _, state, selected_machines = _select_nodes(inventory, machine)
+    cluster_inventory, state, selected_machines = _select_nodes(inventory, machine)
+    cri.require_containerd(cluster_inventory.settings, "push")
     if name and len(images) > 1:
         raise errors.ConfigError(["--name applies to a single image"], hint="push the images one at a time")
     _qualified_names([name] if name else [])
@@ -134,6 +140,7 @@ def fetch(
 ) -> None:
     """Save the images that the cluster's pods use to an archive, for `push` at another site."""
     cluster_inventory, state, selected_machines = _select_nodes(inventory, None)
+    cri.require_containerd(cluster_inventory.settings, "save")
     if file.is_dir() or not file.absolute().parent.is_dir():
         raise errors.ConfigError([f"{file} cannot be written: it must be a file in an existing directory"])
     if images:
