@@ -17,7 +17,7 @@ from control_plane.lib.datastore_files import record
 from kubeforge import __version__
 from kubeforge.config import hardening
 from kubeforge.inventory import members, model
-from kubeforge.operations import diagnosis, machine_status, service_health, users
+from kubeforge.operations import adoption_status, diagnosis, machine_status, service_health, users
 from kubeforge.operations.backup import etcd_health, locations
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import removal_plan
@@ -113,8 +113,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     differences = list(
         removal_plan.membership_differences(inventory, members.read(state), (node.name for node in api.nodes))
     )
-    if state.adoption_file.exists():
-        differences.append("The adoption is open: run `kubeforge adopt` with --finish or --undo.")
+    progress = adoption_status.read_progress(state)
     versions = {name: reported_status.versions for name, reported_status in statuses.items()}
     reachable_names = [name for name, machine in statuses.items() if not machine.problem]
     services = _check_services(connected_inventory, reachable_names, state, waits=not api.problem)
@@ -134,7 +133,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
     unfinished_rollout = unfinished.describe_unfinished_rollout(state)
-    return Status(
+    status = Status(
         inventory=connected_inventory,
         machines=statuses,
         api=api,
@@ -145,7 +144,11 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         notes=(
             *_backup_status_lines(inventory, api),
             *differences,
-            *_missing_default_settings(inventory, state),
+            *(
+                [adoption_status.next_step(inventory, progress)]
+                if progress
+                else _missing_default_settings(inventory, state)
+            ),
         ),
         warnings=(
             *(
@@ -161,13 +164,43 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
         ),
     )
+    return _without_refused_advice(status) if progress else status
+
+
+def _without_refused_advice(status: Status) -> Status:
+    """Return the status of an open adoption, which refuses most of the usual remedies."""
+    fields = ("etcd", "causes", "problems", "notes", "warnings")
+    addons = tuple(
+        msgspec.structs.replace(addon, problem=adoption_status.without_refused_advice([addon.problem])[0])
+        for addon in status.api.addons
+    )
+    return msgspec.structs.replace(
+        status,
+        api=msgspec.structs.replace(status.api, addons=addons),
+        **{field: adoption_status.without_refused_advice(getattr(status, field)) for field in fields},
+    )
+
+
+def _read_service_reports(
+    inventory: model.Inventory, names: list[str], state: states.ClusterState
+) -> dict[str, service_health.Report]:
+    """Leave out what an adoption has not converted, because the checks rely on KubeForge's files."""
+    reports, progress = (
+        service_health.read_service_reports(inventory, names, state),
+        adoption_status.read_progress(state),
+    )
+    for machine in inventory.machines:
+        if machine.name in reports:
+            for component in adoption_status.unconverted_components(inventory, machine, progress):
+                reports[machine.name].services.pop(component, None)
+    return reports
 
 
 def _check_services(
     inventory: model.Inventory, names: list[str], state: states.ClusterState, *, waits: bool
 ) -> dict[str, service_health.Report]:
     """Check the machines' services. If it `waits`, those that have just started get time to catch up."""
-    reports = service_health.read_service_reports(inventory, names, state)
+    reports = _read_service_reports(inventory, names, state)
     deadline = time.monotonic() + STARTUP_GRACE_SECONDS * service_health.max_slowdown(reports)
     while waits and time.monotonic() < deadline:
         starting_names = [
@@ -182,7 +215,7 @@ def _check_services(
         if not starting_names:
             break
         time.sleep(1)
-        reports |= service_health.read_service_reports(inventory, starting_names, state)
+        reports |= _read_service_reports(inventory, starting_names, state)
     return reports
 
 

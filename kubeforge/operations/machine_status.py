@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from kubeforge.inventory import model
-from kubeforge.operations import service_health
+from kubeforge.operations import adoption_status, service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
@@ -42,9 +42,10 @@ class MachineStatus(msgspec.Struct, frozen=True):
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
     """Read a machine's status over SSH."""
     units = service_health.required_units(inventory, machine)
-    script = (
-        f"{shlex.join(['systemctl', 'is-active', *units])}\n{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
+    unconverted = adoption_status.unconverted_components(
+        inventory, machine, adoption_status.read_progress(state)
     )
+    script = f"{_unit_states_command(units, unconverted)}\n{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
     script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
@@ -66,6 +67,18 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         etcd=etcd_health.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
+    )
+
+
+def _unit_states_command(units: list[str], unconverted: frozenset[str]) -> str:
+    """Return a command that prints each unit's state. The `unconverted` may run as pods instead."""
+    if not unconverted:
+        return shlex.join(["systemctl", "is-active", *units])
+    # The kernel cuts the names of processes after 15 characters.
+    return "\n".join(
+        (f"pgrep -x {unit[:15]} >/dev/null && echo active || " if unit in unconverted else "")
+        + f"systemctl is-active {unit}"
+        for unit in units
     )
 
 
