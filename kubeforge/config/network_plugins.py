@@ -77,7 +77,7 @@ PLUGINS = {
             ),
         ),
         links=("vxlan.calico",),
-        # BGP, IP-in-IP, Typha and WireGuard. Its default VXLAN port is in use until an upgrade moves it.
+        # BGP, IP-in-IP, Typha and WireGuard. In routes mode, users' own VXLAN pools have port 4789.
         traffic=(_VXLAN, "tcp 179", "4", "udp 4789", "tcp 5473", "udp 51820"),
     ),
     "cilium": Plugin(

@@ -13,11 +13,21 @@ import pytest
 
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, is_deleting, name_of, uid_of
-from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, SERVICES
+from control_plane.api.resources import (
+    PERSISTENT_VOLUME_CLAIMS,
+    PERSISTENT_VOLUMES,
+    SERVICES,
+    VALIDATING_ADMISSION_POLICIES,
+)
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge.stages.builtin_objects import cloud_cleanup, disk_cleanup, load_balancer_cleanup
+from kubeforge.stages.builtin_objects import (
+    cloud_cleanup,
+    creation_block,
+    disk_cleanup,
+    load_balancer_cleanup,
+)
 from kubeforge.state import local as states
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
@@ -132,3 +142,26 @@ async def test_disk_that_is_being_provisioned_is_waited_for_and_deleted(cluster:
         await api.patch(PERSISTENT_VOLUMES, "disk", {"metadata": {"finalizers": None}})
         await api.delete(PERSISTENT_VOLUMES, "disk")
         assert await down == {}
+
+
+async def test_recreated_service_fails_down_if_the_policy_is_not_enforced(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A policy of that name that matches nothing has the effect of a disabled admission plugin.
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]}
+    spec = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]}
+    await cluster.api.create(
+        VALIDATING_ADMISSION_POLICIES, {"metadata": {"name": creation_block.NAME}, "spec": spec}
+    )
+    monkeypatch.setattr(creation_block, "TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(cloud_cleanup, "SETTLE_SECONDS", 0.0)
+    loop = asyncio.get_running_loop()
+
+    def recreate(_: str, text: str) -> None:
+        if text.startswith("checking"):
+            asyncio.run_coroutine_threadsafe(cluster.api.create(SERVICES, service("web")), loop).result(60)
+
+    with pytest.raises(errors.VerifyError, match="a controller recreates"):
+        await asyncio.to_thread(
+            cloud_cleanup.delete_cloud_resources, cluster.state, recreate, provider="aws", name="prod"
+        )
