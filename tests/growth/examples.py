@@ -10,6 +10,7 @@ from control_plane.node.kubelet import limits
 from tests.parity.kubelet.scenarios import IMAGE, NODE, PROBE_PORT
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
+_DEVICE_REQUESTS = 32
 _LABELS = {"app": "a"}
 _BACKEND = {"service": {"name": "a", "port": {"number": 80}}}
 _PVC = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
@@ -365,6 +366,10 @@ def make_consistent(obj: dict) -> None:
         requests = devices.setdefault("requests", [])
         names -= {request["name"] for request in requests}
         requests += [{"name": name, "exactly": {"deviceClassName": "a"}} for name in sorted(names)]
+        dropped = {request["name"] for request in requests[_DEVICE_REQUESTS:]}
+        del requests[_DEVICE_REQUESTS:]
+        for item in references:
+            item["requests"] = [name for name in item.get("requests", ()) if name not in dropped]
     elif "template" in spec:
         selector = spec.get("selector", {})
         spec["template"]["metadata"]["labels"].update(selector.get("matchLabels", selector))
