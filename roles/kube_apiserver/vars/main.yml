@@ -88,3 +88,21 @@ __kube_apiserver_secret: >-
      + kube_apiserver_extra_files
      + (['pki/apiserver-etcd-client.key'] if kube_apiserver_etcd_servers else [])
      + (['pki/encryption.yaml'] if kube_apiserver_encryption_at_rest else []) }}
+__kube_apiserver_own_files:
+  - {copy: "{{ kube_apiserver_files }}", dest: /etc/kubernetes, names: "{{ __kube_apiserver_public }}"}
+  - copy: "{{ kube_apiserver_files }}"
+    dest: /etc/kubernetes
+    names: "{{ __kube_apiserver_secret }}"
+    mode: "0600"
+    owner: kube-apiserver
+    group: kube-apiserver
+    secret: true
+  - {copy: "{{ kube_apiserver_files }}", dest: /etc/kubernetes, names: [admin.conf], mode: "0600", secret: true}
+  - template: service.j2
+    dest: /etc/systemd/system/kube-apiserver.service
+    vars: {unit: "{{ __kube_apiserver_unit }}"}
+# An adopted machine may have its own audit policy at this path, so ours is written only if it is used.
+__kube_apiserver_policy: {template: audit-policy.yaml.j2, dest: /etc/kubernetes/audit-policy.yaml}
+__kube_apiserver_written: >-
+  {{ ([__kube_apiserver_policy] if __kube_apiserver_unit.flags.get('audit-policy-file') == __kube_apiserver_policy.dest else [])
+     + __kube_apiserver_own_files }}

@@ -170,6 +170,31 @@ def role_variables(role: str) -> list[str]:
     return [str(ROOT / "roles" / role / kind / "main.yml") for kind in ("defaults", "vars")]
 
 
+def test_audit_policy_is_written_only_if_the_api_server_reads_it(tmp_path: Path) -> None:
+    path = "/etc/kubernetes/audit-policy.yaml"
+    adopted = {"audit-policy-file": f"/etc/kubernetes/pki/adopted{path}"}
+    cases = ((True, {}, True), (False, {}, False), (False, adopted, False), (True, adopted, False))
+    [configure, *_] = yaml.safe_load((ROOT / "roles/kube_apiserver/tasks/configure.yml").read_text())
+    tasks = [
+        {
+            "name": "Check",
+            "ansible.builtin.assert": {
+                "that": f"('{path}' in files | map(attribute='dest')) == {is_written}"
+            },
+            "vars": {
+                "kube_apiserver_hardened": is_hardened,
+                "kube_apiserver_extra_flags": extra,
+                "files": configure["kubeforge.machine.files"]["files"],
+            },
+        }
+        for is_hardened, extra, is_written in cases
+    ]
+    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": tasks}
+    play |= {"vars_files": role_variables("kube_apiserver")}
+    result = run(tmp_path, ROOT / "inventories/single.yml", [play])
+    assert (result.code, result.failures) == (0, ()), result.log.read_text()
+
+
 def test_audit_flags_merge_with_default_audit_log_unless_custom_backend_is_set(tmp_path: Path) -> None:
     cases = (
         ({"audit-log-maxage": "90"}, "flags['audit-log-maxage'] == '90' and 'audit-log-path' in flags"),
