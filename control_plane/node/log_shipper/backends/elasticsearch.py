@@ -21,9 +21,9 @@ _IMMENSE_TERM: Final = "Document contains at least one immense term"
 _JSON_PARSER: Final = "com.fasterxml.jackson.core."
 _JSON_ERRORS: Final = ("json_parse_exception", "json_e_o_f_exception", "x_content_parse_exception")
 _CONFLICTING_FIELD: Final = re.compile(
-    r"(?:failed to parse field|object mapping for|Existing mapping for) \[([^]]+)](?: of type \[(\w+)])?"
+    r"(?:failed to parse field|object mapping for|Existing mapping for) \[([^\[\]]+)](?: of type \[(\w+)])?"
 )
-_VALUE_PREVIEW: Final = re.compile(r"Preview of field's value: '(.+)'$", re.DOTALL)
+_VALUE_PREVIEW: Final = "Preview of field's value: '"
 #: These fields have the same type in every document, so a conflict is an error of the index.
 _FIXED_FIELDS: Final = ("@timestamp", "host", "labels", "stream", "systemd", "kubernetes")
 
@@ -42,8 +42,8 @@ def _is_conflict_in_line(reason: str, text: str) -> bool:
     if field.partition(".")[0] in _FIXED_FIELDS:
         return False
     # An ingest pipeline added the field, either from the line or from its own settings.
-    preview = _VALUE_PREVIEW.search(reason)
-    return f'{field.rpartition(".")[2]}"' in text or bool(preview and preview[1] in text)
+    preview = reason.partition(_VALUE_PREVIEW)[2].removesuffix("'")
+    return f'{field.rpartition(".")[2]}"' in text or bool(preview and preview in text)
 
 
 class _Item(msgspec.Struct):
