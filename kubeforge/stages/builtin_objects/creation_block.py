@@ -101,6 +101,13 @@ async def _is_enforced(api: rest.Client) -> bool:
     return False
 
 
+async def remove_leftover_block(api: rest.Client) -> None:
+    """Let a cluster that is kept after an interrupted `down` have load balancers and disks again."""
+    policies = await api.list(VALIDATING_ADMISSION_POLICIES, field_selector=f"metadata.name={NAME}")
+    if policies.items:
+        await allow_creation(api)
+
+
 async def allow_creation(api: rest.Client) -> None:
     """Delete the policy if that is possible. One that remains tells users how to delete it."""
     for resource in (VALIDATING_ADMISSION_POLICY_BINDINGS, VALIDATING_ADMISSION_POLICIES):

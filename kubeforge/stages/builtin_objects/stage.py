@@ -24,6 +24,7 @@ from kubeforge.config import node_storage
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import (
     applying,
+    creation_block,
     manifests,
     metal_services,
     node_labeling,
@@ -130,6 +131,7 @@ async def _run_stage(
         progress("", "waiting for the API")
         await wait_for_api_ready(api, API_DEADLINE)
         progress("", "applying manifests")
+        await creation_block.remove_leftover_block(api)
         changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
         changes += await _label_nodes(api, inventory, progress, limit)
         await _delete_bootstrap_tokens(api)

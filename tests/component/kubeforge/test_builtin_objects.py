@@ -15,7 +15,7 @@ import yaml
 
 from kubeforge import resources
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import admin_client, manifests, pruning, stage
+from kubeforge.stages.builtin_objects import admin_client, creation_block, manifests, pruning, stage
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 
@@ -251,3 +251,17 @@ def test_kubelet_cannot_forge_the_record_to_lose_a_taint(cluster: Cluster) -> No
         patch = {"metadata": {"annotations": {"kubeforge.io/applied": value}}}
         assert b"may not change the annotation" in kubelet.merge_patch(path, patch).body
     assert kubelet.merge_patch(_NODE, {"metadata": {"annotations": {"other": "1"}}}).status == 200
+
+
+def test_up_lifts_the_block_of_an_interrupted_down(cluster: Cluster) -> None:
+    inventory, state = cluster.admin_host({})
+
+    async def start_down() -> None:
+        async with admin_client.client(state) as api:
+            assert await creation_block.block_creation(api)
+
+    asyncio.run(start_down())
+    stage.run(inventory, state, "", lambda *_: None)
+    for resource in ("validatingadmissionpolicies", "validatingadmissionpolicybindings"):
+        path = f"/apis/admissionregistration.k8s.io/v1/{resource}/{creation_block.NAME}"
+        assert cluster.admin.get(path).status == 404
