@@ -70,7 +70,8 @@ You can set these on a machine, in addition to Ansible's variables such as `ansi
 Labels and taints must be valid in Kubernetes. YAML's `true` becomes the label value `True`, and `1.10`
 becomes `1.1`, so quote such values. Control-plane nodes are tainted if the cluster has workers.
 
-`up` adds, updates and removes [labels and taints](operate.md#built-in-objects-labels-and-taints) on existing nodes.
+`up` adds, updates and removes [labels and taints](operate.md#built-in-objects-labels-and-taints)
+on existing nodes.
 """
 
 
