@@ -337,7 +337,7 @@ BLOCKING = (
 #: With more, the kubelet rejects the pod or its probes fail, which would hide them too.
 KUBELET_LIMITS = {
     r"\.initContainers$": 10,  # They start one after the other.
-    r"[cC]ontainers$": limits.POD_CONTAINERS // 4,
+    r"\.(containers|ephemeralContainers)$": limits.POD_CONTAINERS // 4,
     r"\.volumes$": limits.POD_VOLUMES - 20,
     r"\.volumeMounts$": limits.POD_MOUNTS // 2 - 1,
     r"\.sources$": limits.POD_PROJECTED_SOURCES - 10,
