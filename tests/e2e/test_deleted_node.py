@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import shlex
 
 from tests.e2e.cluster import Cluster, eventually, names, web_deployment
 
@@ -52,12 +53,9 @@ def test_deleted_node_is_reported_and_up_brings_it_back_with_reachable_pods(
         what="only pods with addresses of the new pod CIDR",
     )
     address = next(address for key, address in addresses.items() if key.startswith(f"{namespace}/"))
-    connect = f"import socket; socket.create_connection(({address!r}, 9376), 5)"
+    connect = f"import socket; socket.create_connection(({address!r}, 9376), 5); print('reached')"
     eventually(
-        lambda: (
-            cluster.on(other, "python3", "-c", f"{connect}; print('reached')", expect=None).strip()
-            == "reached"
-        ),
+        lambda: cluster.on(other, shlex.join(["python3", "-c", connect]), expect=None).strip() == "reached",
         what="another node reaches the pod",
     )
     cluster.kubeforge("status", seconds=120)
