@@ -13,6 +13,7 @@ import h2.settings
 import pytest
 
 from tests.component.apiserver.running_server import Client, Launcher, RunningServer
+from tests.waiting import eventually
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 MIB = 1 << 20
@@ -84,15 +85,13 @@ def test_anonymous_connections_share_one_budget_and_health_checks_still_pass(ser
         assert peak_mib(server) - before < 128
 
 
-def test_user_who_reads_nothing_waits_while_others_are_served(server: RunningServer) -> None:
-    before, user = peak_mib(server), server.user("ana", "system:masters")
+def test_user_over_the_budget_loses_unread_responses_while_others_are_served(server: RunningServer) -> None:
     with contextlib.ExitStack() as stack:
-        for _ in range(4):
-            path = f"{MAPS}/m?pretty=true&resourceVersion=0"
-            request_without_window(connect(stack, user, "h2"), [path] * 100)
-        for _ in range(4):
-            let_server_work(server)
-        assert peak_mib(server) - before < 200
+        sock = connect(stack, server.user("ana", "system:masters"), "h2")
+        request_without_window(sock, [f"{MAPS}/m?pretty=true"] * 100)
+        let_server_work(server)
+        eventually(lambda: "'ana' left" in server.log, "the unread responses to be dropped")
+        assert server.user("ana", "system:masters").get(f"{MAPS}/m").status == 200
 
 
 def test_large_event_is_not_copied_for_every_watch_that_is_not_read(server: RunningServer) -> None:

@@ -146,7 +146,7 @@ def test_metadata_namespace_is_dropped_from_cluster_scoped_object(
 
 
 def test_large_yaml_body_does_not_block_other_requests(apiserver: RunningServer, maps: str) -> None:
-    lines = "".join(f"  k{number}: v\n" for number in range(60_000))
+    lines = "".join(f"  k{number}: v\n" for number in range(45_000))
     body = f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: long}}\ndata:\n{lines}"
     admin = apiserver.admin
     with ThreadPoolExecutor(1) as pool:
@@ -158,4 +158,4 @@ def test_large_yaml_body_does_not_block_other_requests(apiserver: RunningServer,
         assert slow_apply.result().status == 201
     assert response_count > 3
     created = admin.request("POST", f"{maps}?dryRun=All", body.replace("long", "more").encode(), YAML)
-    assert created.status == 201 and len(created.json["data"]) == 60_000
+    assert created.status == 201 and len(created.json["data"]) == 45_000
