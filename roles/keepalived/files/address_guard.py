@@ -193,6 +193,11 @@ class HolderCheck:
     def receive_verdict(self, sender: bytes, is_reachable: bool, now: float) -> None:
         self._verdicts = {**self._verdicts, sender: (now, is_reachable)}  # Another thread reads it.
 
+    def note_local_problem(self) -> None:
+        """Record that this machine's own check fails, which explains a rejection and shows its end."""
+        if self.is_demoted:
+            self._can_see_fault = True
+
     def probe(self, instance: Instance, port: int, servers: list[tuple[str, int]]) -> bool | None:
         """Return whether the virtual IP works, or None if this machine may be at fault itself."""
         self.is_rejected, self._not_held_at = False, time.monotonic()
@@ -377,7 +382,9 @@ class Guard:
             except Exception as error:  # also a truncated response; this thread must not end
                 problem = f"the health check fails: {error!r}"
                 time.sleep(TICK)
-            if not problem and self._holder_check.is_rejected:
+            if problem:
+                self._holder_check.note_local_problem()
+            elif self._holder_check.is_rejected:
                 problem = "the other load balancers cannot use the virtual IP"
             if problem:
                 failed_at = time.monotonic()
