@@ -14,11 +14,11 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common, init_from
 from kubeforge.inventory import load, model
-from kubeforge.operations.adoption import assessment, findings, inspection, record, rehearsal, steps
 from kubeforge.operations.rehearsal import report, runner
-from kubeforge.stages import pipeline
-from kubeforge.stages.plan import stage as planning
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
+from kubeforge.workflows.adoption import assessment, findings, inspection, record, rehearsal, steps
+from kubeforge.workflows.plan import stage as planning
 
 
 def adopt(

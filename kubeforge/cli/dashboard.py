@@ -13,8 +13,8 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common, signals
 from kubeforge.inventory import model
-from kubeforge.operations.dashboard import cluster, server
 from kubeforge.state import local as states
+from kubeforge.workflows.dashboard import cluster, server
 
 
 def dashboard(

@@ -17,10 +17,10 @@ from kubeforge.cli import common, output, scope, signals, version
 from kubeforge.inventory import load
 from kubeforge.inventory.model import Inventory
 from kubeforge.operations.rehearsal import configuration, report, runner
-from kubeforge.stages import limited_runs
-from kubeforge.stages.plan import model, stage
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
+from kubeforge.workflows import limited_runs
+from kubeforge.workflows.plan import model, stage
 
 EXIT_CHANGES = 2
 """Exit code when there is something to do."""

@@ -20,7 +20,6 @@ from kubeforge.cli import backup, common
 from kubeforge.inventory import model
 from kubeforge.operations.backup import lost_datastore, restore_preparation
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages import pipeline
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.preflight import ownership
@@ -29,6 +28,7 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import identity
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
 
 _API_TIMEOUT_SECONDS = 15.0
 """Seconds for the API to list the nodes."""

@@ -20,12 +20,12 @@ from kubeforge.inventory import members, model
 from kubeforge.operations import credential_renewal, users
 from kubeforge.operations.backup import key_checks, keyless_backups
 from kubeforge.operations.membership import removal_plan
-from kubeforge.stages import pipeline
 from kubeforge.stages.pki import adopted_encryption, custom_ca, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
 
 CA_PATHS: dict[str, desired_certificates.Ca] = {
     "ca": "ca",

@@ -13,9 +13,8 @@ from rich import table
 from kubeforge import errors
 from kubeforge.cli import backup, common, removal_prompt, scope
 from kubeforge.inventory import load, model
-from kubeforge.operations import control_plane_replacement
-from kubeforge.stages import limited_runs, pipeline
 from kubeforge.state import local as states
+from kubeforge.workflows import control_plane_replacement, limited_runs, pipeline
 
 
 def up(

@@ -14,9 +14,9 @@ import typer
 from kubeforge import progress
 from kubeforge.cli import common, inventories, removal_prompt, signals
 from kubeforge.inventory import load, model
-from kubeforge.operations.watch import loop, unit
-from kubeforge.stages import pipeline
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
+from kubeforge.workflows.watch import loop, unit
 
 
 def watch(

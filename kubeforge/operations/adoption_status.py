@@ -20,7 +20,7 @@ _REFUSED_COMMAND = re.compile(r"\bkubeforge (?!adopt|backup|logs|state|status|su
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """The fields of `kubeforge.operations.adoption.record.Record` that `status` needs."""
+    """The fields of `kubeforge.workflows.adoption.record.Record` that `status` needs."""
 
     direction: str = "adopt"
     done: tuple[str, ...] = ()

@@ -40,7 +40,7 @@ for name in sys.argv[1:]:
 def test_from_imports_find_modules_that_were_renamed_in_a_package_that_moved():
     script = "from kubeforge.watch import patience; from kubeforge import sealing, state; "
     output = run_python("-c", script + "print(patience.__name__, sealing.__name__, state.Busy.__module__)")
-    assert output == "kubeforge.operations.watch.backoff kubeforge.state.encryption kubeforge.state.local\n"
+    assert output == "kubeforge.workflows.watch.backoff kubeforge.state.encryption kubeforge.state.local\n"
 
 
 @pytest.mark.parametrize("name", ["kubelet", "renewal", "cluster_dns", "apiserver.storage.move"])
@@ -96,7 +96,7 @@ def test_no_legacy_module_path_shadows_current_module():
 
 def test_the_import_contract_covers_every_package_of_kubeforge():
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    [layers] = [contract["layers"] for contract in contracts if contract.get("containers") == ["kubeforge"]]
+    [layers] = [contract["layers"] for contract in contracts if contract["name"].startswith("kubeforge:")]
     groups = {"stages", "operations", "state"}
     packages = {
         f"{group}.{module.name}".lstrip(".")

@@ -19,8 +19,8 @@ from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import connection, frames
 from kubeforge.inventory import load
 from kubeforge.inventory.importers import result
-from kubeforge.operations.adoption import nodes
 from kubeforge.state.remote import machines
+from kubeforge.workflows.adoption import nodes
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 

@@ -28,12 +28,12 @@ from kubeforge.inventory import load
 from kubeforge.operations import credential_renewal
 from kubeforge.operations.backup import check, key_checks, restore_preparation
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages import pipeline
 from kubeforge.stages.converge import backups
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
 from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.ssh_server import SshServer

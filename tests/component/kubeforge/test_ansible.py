@@ -17,8 +17,8 @@ import yaml
 
 from kubeforge import resources
 from kubeforge.stages.converge import ansible, events
-from kubeforge.stages.plan import model
 from kubeforge.state import local as states
+from kubeforge.workflows.plan import model
 
 
 @pytest.fixture

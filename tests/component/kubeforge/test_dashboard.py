@@ -14,8 +14,8 @@ import pytest
 
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge.inventory import load
-from kubeforge.operations.dashboard import cluster, server
 from kubeforge.state import local as states
+from kubeforge.workflows.dashboard import cluster, server
 from tests import browser
 
 EVIL = "<img src=x onerror=\"document.title='taken'\"><script>document.title='taken'</script>"

@@ -20,13 +20,13 @@ import yaml
 from kubeforge import progress
 from kubeforge.config import network_plugins
 from kubeforge.inventory import load
-from kubeforge.stages import preparation
-from kubeforge.stages.context import Context, Outcome
 from kubeforge.stages.converge import firewall
-from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
+from kubeforge.workflows import preparation
+from kubeforge.workflows.context import Context, Outcome
+from kubeforge.workflows.plan import stage as plan
 from tests.component.netns import Namespace, Namespaces, query_server
 from tests.ssh_server import SshServer
 from tests.waiting import eventually

@@ -21,10 +21,10 @@ from control_plane.apiserver.storage import sqlite_table
 from kubeforge import errors
 from kubeforge.cli import adopt, plan
 from kubeforge.inventory import model
-from kubeforge.operations.adoption import machines
 from kubeforge.operations.rehearsal import configuration, report, runner, snapshot
-from kubeforge.stages.plan import model as plan_model
 from kubeforge.state import local as states
+from kubeforge.workflows.adoption import machines
+from kubeforge.workflows.plan import model as plan_model
 from tests import rehearsals
 from tests.parity import implementations
 from tests.rehearsals import findings_by_object

@@ -14,7 +14,7 @@ from control_plane.client import config, rest
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.operations.watch.autoscaler_client import Autoscaler
+from kubeforge.workflows.watch.autoscaler_client import Autoscaler
 from tests.waiting import eventually
 
 Answer = TypeVar("Answer")

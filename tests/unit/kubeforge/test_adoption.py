@@ -12,7 +12,10 @@ from msgspec.structs import replace
 
 from control_plane.lib.tls import certificates
 from kubeforge.inventory import load, model
-from kubeforge.operations.adoption import (
+from kubeforge.stages.pki import encryption, rotation
+from kubeforge.stages.pki import stage as pki
+from kubeforge.state import local as states
+from kubeforge.workflows.adoption import (
     assessment,
     inspection,
     machines,
@@ -20,9 +23,6 @@ from kubeforge.operations.adoption import (
     steps,
     storage_version_migration,
 )
-from kubeforge.stages.pki import encryption, rotation
-from kubeforge.stages.pki import stage as pki
-from kubeforge.state import local as states
 
 ADDRESS = "192.0.2.11"
 NODE = {

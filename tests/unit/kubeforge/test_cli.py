@@ -14,8 +14,8 @@ import yaml
 from kubeforge import progress
 from kubeforge.cli import equivalents, error_reporting, main
 from kubeforge.ssh import client as ssh
-from kubeforge.stages import installation, pipeline
 from kubeforge.state import local as states
+from kubeforge.workflows import installation, pipeline
 from tests import ssh_server
 
 

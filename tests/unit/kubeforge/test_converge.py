@@ -16,8 +16,8 @@ from kubeforge.inventory import load
 from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import ansible, events, variables
-from kubeforge.stages.plan import model
 from kubeforge.state import local as states
+from kubeforge.workflows.plan import model
 
 SHIPPED = Path(__file__).parents[3] / "inventories"
 

@@ -21,8 +21,8 @@ from kubeforge import errors
 from kubeforge.cli import error_reporting, main
 from kubeforge.config import schema
 from kubeforge.inventory import load
-from kubeforge.stages import pipeline
 from kubeforge.stages.pki import desired_certificates
+from kubeforge.workflows import pipeline
 from scripts import cli_page, settings_page
 from tests.e2e import cis
 

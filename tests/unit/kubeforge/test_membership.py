@@ -11,8 +11,8 @@ import yaml
 
 from kubeforge.inventory import load, members, model
 from kubeforge.operations.membership import quorum_check, removal_plan
-from kubeforge.stages.plan import stage as plan
 from kubeforge.state import local as states
+from kubeforge.workflows.plan import stage as plan
 
 _GROUPS = {"c": "control_plane", "w": "workers", "e": "etcd"}
 

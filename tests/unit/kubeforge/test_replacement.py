@@ -11,13 +11,12 @@ import pytest
 
 from kubeforge import errors, progress
 from kubeforge.inventory import clouds, load, members, model
-from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
-from kubeforge.stages import installation, pipeline
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.stacks import provider
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
+from kubeforge.workflows import control_plane_replacement, installation, pipeline
 from tests.unit.kubeforge.stages.provision.test_stack_machines import Stack, ignore_progress
 from tests.unit.kubeforge.stages.provision.test_stack_machines import stack as stack
 

@@ -12,10 +12,10 @@ from kubeforge.inventory import load
 from kubeforge.operations.support import redaction
 from kubeforge.stages.pki import encryption
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.plan import model
-from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.preflight import checks
 from kubeforge.state import local as states
+from kubeforge.workflows.plan import model
+from kubeforge.workflows.plan import stage as plan
 from tests.ports import free_port
 from tests.ssh_server import SshServer
 

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from kubeforge import errors, progress, resources
 from kubeforge.inventory import host_patterns, load
 from kubeforge.operations.upgrade import upgrade, waves
-from kubeforge.stages import limited_runs
 from kubeforge.stages.converge import role_inputs, selection, variables
 from kubeforge.state import local as states
+from kubeforge.workflows import limited_runs
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories/local.yml")
 

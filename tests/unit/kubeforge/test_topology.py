@@ -9,7 +9,7 @@ import pytest
 
 from kubeforge.cli import main
 from kubeforge.inventory import load
-from kubeforge.stages.plan import topology
+from kubeforge.workflows.plan import topology
 
 SHIPPED = Path(__file__).parents[3] / "inventories"
 _SVG = "{http://www.w3.org/2000/svg}"

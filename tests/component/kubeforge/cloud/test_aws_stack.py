@@ -17,12 +17,12 @@ from kubeforge import progress
 from kubeforge.cli import main
 from kubeforge.inventory import clouds, load, model
 from kubeforge.pulumi import credentials
-from kubeforge.stages import pipeline, preparation
-from kubeforge.stages.plan import stage
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.stacks import automation, provider
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline, preparation
+from kubeforge.workflows.plan import stage
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION, AwsServer
 from tests.component.kubeforge.cloud import conftest, plugin

@@ -45,7 +45,7 @@ async def test_legacy_workload_backoff_doubles_and_resets_after_twice_the_maximu
         ("control_plane.node.kubelet.backoff", "advance"),
         ("control_plane.apiserver.webhook.kubeconfig", "steps"),
         ("control_plane.apiserver.storage.etcd_defragmentation", "may_probe"),
-        ("kubeforge.operations.watch.backoff", "allows"),
+        ("kubeforge.workflows.watch.backoff", "allows"),
     ],
 )
 def test_legacy_backoff_class_names_remain_importable(module: str, attribute: str) -> None:

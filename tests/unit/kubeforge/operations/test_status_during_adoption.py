@@ -12,9 +12,9 @@ import yaml
 
 from kubeforge.inventory import load
 from kubeforge.operations import cluster_status
-from kubeforge.operations.adoption import record
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
+from kubeforge.workflows.adoption import record
 from tests.ssh_server import SshServer
 
 _SCRIPTS = {

@@ -13,11 +13,11 @@ import yaml
 
 from kubeforge import errors, progress
 from kubeforge.inventory import load, ssh_options
-from kubeforge.stages import pipeline
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
 
 _MACOS_TMPDIR = "/var/folders/zz/zyxvpxvq6csfxvn_n0000000000000/T"
 

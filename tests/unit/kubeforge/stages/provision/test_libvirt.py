@@ -22,12 +22,12 @@ from kubeforge.cli.init import init
 from kubeforge.config import families, libvirt
 from kubeforge.inventory import load, pool_sizes
 from kubeforge.inventory.model import Inventory
-from kubeforge.operations.watch import pools
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.libvirt import documents, image, model, seed, virsh
 from kubeforge.stages.provision.local import keys
 from kubeforge.state import local as states
+from kubeforge.workflows.watch import pools
 
 _OWNER = model.Owner("lab", "0b5c1d1e-52a4-4b7e-9d55-2f3f4a6b7c8d")
 _VM = model.Vm(name="no", address="10.78.0.11", network="", cpus=2, memory=1 << 30, disk=8 << 30)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.adoption import machines
 from kubeforge.operations.rehearsal import configuration, runner, snapshot
+from kubeforge.workflows.adoption import machines
 
 
 def prepare_rehearsal(

@@ -16,10 +16,10 @@ import yaml
 from control_plane.api import meta
 from kubeforge.config import families, schema, software, upstream
 from kubeforge.inventory import connection, model
-from kubeforge.operations.adoption import control_plane, keys, machines, nodes, objects
-from kubeforge.operations.adoption.findings import Findings
 from kubeforge.stages.software import version_skew
 from kubeforge.stages.verify import stage as verify
+from kubeforge.workflows.adoption import control_plane, keys, machines, nodes, objects
+from kubeforge.workflows.adoption.findings import Findings
 
 _SUPPORTED_MINOR_VERSION = software.parse_version(schema.ClusterSettings().kubernetes_version)[:2]
 _SUPPORTED_VOLUME_TYPES = frozenset(

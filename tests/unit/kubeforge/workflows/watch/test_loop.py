@@ -15,9 +15,9 @@ from kubeforge import errors, progress
 from kubeforge.config import schema
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load, members, model
-from kubeforge.operations.watch import loop, observations, repair_policy
-from kubeforge.stages import pipeline
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline
+from kubeforge.workflows.watch import loop, observations, repair_policy
 from tests.unit.kubeforge.test_inventory import host_group_yaml, write
 
 HOSTS = """control_plane: {hosts: {cp1: {ansible_host: 192.0.2.11}}}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from kubeforge.operations.dashboard.rows import Row
 from kubeforge.stages.pki import expiry_report
+from kubeforge.workflows.dashboard.rows import Row
 
 EXPIRY_WARNING_SECONDS = expiry_report.WARNING_PERIOD.total_seconds()
 _SEVERITY_ORDER = ("bad", "warn", "busy")

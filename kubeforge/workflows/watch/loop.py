@@ -19,10 +19,14 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
-from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
-from kubeforge.operations.watch import (
+from kubeforge.stages.addons import sources
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
+from kubeforge.state.remote import stage as remote_state
+from kubeforge.workflows import control_plane_replacement, pipeline
+from kubeforge.workflows.watch import (
     autoscaler_client,
     certificate_expiry,
     git_checkout,
@@ -30,12 +34,7 @@ from kubeforge.operations.watch import (
     pools,
     repair_policy,
 )
-from kubeforge.operations.watch.backoff import MessageDeduplicator, RetrySchedule
-from kubeforge.stages import pipeline
-from kubeforge.stages.addons import sources
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.state import local as states
-from kubeforge.state.remote import stage as remote_state
+from kubeforge.workflows.watch.backoff import MessageDeduplicator, RetrySchedule
 
 ContextFactory = Callable[
     [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]

@@ -13,17 +13,17 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.adoption import api_changes, inspection, objects, record, storage_version_migration
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import config_rollout, rollout
 from kubeforge.operations.upgrade.waves import Wave
-from kubeforge.stages import pipeline, preparation
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.software import stage as software
 from kubeforge.state import identity
 from kubeforge.state import local as states
+from kubeforge.workflows import pipeline, preparation
+from kubeforge.workflows.adoption import api_changes, inspection, objects, record, storage_version_migration
 
 PLAYBOOK = "playbooks/adopt.yml"
 PHASES = {"apiserver": "control_plane", "controllers": "control_plane", "etcd": "etcd", "node": "cluster"}

@@ -13,10 +13,10 @@ import msgspec
 from control_plane.api import meta
 from kubeforge import errors
 from kubeforge.inventory import load, model
-from kubeforge.operations.adoption import assessment, machines, objects
 from kubeforge.stages.preflight import checks, facts
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
+from kubeforge.workflows.adoption import assessment, machines, objects
 
 Progress = Callable[[str, str], None]
 _REPLACED_COMPONENTS = (

@@ -16,9 +16,9 @@ from control_plane.api.resources import DAEMON_SETS, NODES, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import resources
 from kubeforge.inventory import model
-from kubeforge.operations.adoption import objects
 from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.workflows.adoption import objects
 
 LABEL = "kubeforge.io/adopted"
 _REQUIRED_RBAC_NAMES = ("kubeforge-machines", "kubeforge:machines", "kubeforge:kubelet-api-admin")

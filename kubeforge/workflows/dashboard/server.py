@@ -11,7 +11,7 @@ import secrets
 from importlib import resources
 
 from control_plane.lib.http import server as http
-from kubeforge.operations.dashboard import cluster
+from kubeforge.workflows.dashboard import cluster
 
 HOST = "127.0.0.1"
 _CONTENT_TYPES = {
@@ -43,7 +43,7 @@ class Dashboard:
         self._server = http.Server(self.handle_request)
         self._allowed_hosts: tuple[str, ...] = ()
         self._static_files = {
-            name: resources.files("kubeforge.operations.dashboard").joinpath("page", name).read_bytes()
+            name: resources.files("kubeforge.workflows.dashboard").joinpath("page", name).read_bytes()
             for name in _CONTENT_TYPES
         }
 

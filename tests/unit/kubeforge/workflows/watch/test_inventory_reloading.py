@@ -12,10 +12,10 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.inventory import load, members, pool_sizes
-from kubeforge.operations.watch import certificate_expiry, git_checkout, observations, pools, unit
-from kubeforge.operations.watch.backoff import MAX_DELAY, MessageDeduplicator, RetrySchedule
 from kubeforge.stages.pki import expiry_report
 from kubeforge.state import local as states
+from kubeforge.workflows.watch import certificate_expiry, git_checkout, observations, pools, unit
+from kubeforge.workflows.watch.backoff import MAX_DELAY, MessageDeduplicator, RetrySchedule
 from tests.unit.kubeforge.test_inventory import write
 
 

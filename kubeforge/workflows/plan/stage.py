@@ -23,7 +23,6 @@ from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.ssh import client as ssh
-from kubeforge.stages import limited_runs
 from kubeforge.stages.addons import sources
 from kubeforge.stages.addons import stage as addons
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -32,7 +31,6 @@ from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, events, firewall, role_inputs, selection
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.plan import model
 from kubeforge.stages.preflight import checks, immutable_settings, kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
@@ -40,6 +38,8 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity, run_logs
 from kubeforge.state import local as states
 from kubeforge.state.remote import renewals
+from kubeforge.workflows import limited_runs
+from kubeforge.workflows.plan import model
 
 Progress = Callable[[str, str], None]
 _COPIED_DIRECTORIES = ("pki", "files", "ansible", "machines")

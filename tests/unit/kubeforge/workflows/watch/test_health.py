@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kubeforge.operations.watch import repair_policy
-from kubeforge.operations.watch.repair_policy import ObservedMachine, Verdict
+from kubeforge.workflows.watch import repair_policy
+from kubeforge.workflows.watch.repair_policy import ObservedMachine, Verdict
 
 
 def observed_machines(

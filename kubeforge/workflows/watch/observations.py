@@ -14,15 +14,15 @@ from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.upgrade import draining as emptied
-from kubeforge.operations.watch import repair_policy
 from kubeforge.progress import SilentReporter
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import admin_client
-from kubeforge.stages.plan import stage as plans
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import external_cni
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
+from kubeforge.workflows.plan import stage as plans
+from kubeforge.workflows.watch import repair_policy
 
 _TIMEOUT_SECONDS = 10.0
 

@@ -9,9 +9,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 
 from control_plane.lib.tls import certificates
-from kubeforge.operations.adoption import machines
-from kubeforge.operations.adoption.findings import Findings
 from kubeforge.stages.pki import encryption, rotation
+from kubeforge.workflows.adoption import machines
+from kubeforge.workflows.adoption.findings import Findings
 
 _CA_FLAGS = {
     "ca": ("kube-apiserver", "client-ca-file"),

@@ -14,12 +14,10 @@ from kubeforge.operations.membership import deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import draining, etcd, os_updates, upgrade
-from kubeforge.stages import limited_runs
 from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhook_cleanup as webhooks
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.context import Context, Outcome, update_outcome
 from kubeforge.stages.converge import backups
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
@@ -29,6 +27,8 @@ from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import encryption, identity
+from kubeforge.workflows import limited_runs
+from kubeforge.workflows.context import Context, Outcome, update_outcome
 
 
 def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:

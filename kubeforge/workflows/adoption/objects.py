@@ -16,10 +16,10 @@ from control_plane.client import rest
 from control_plane.lib.tls import certificate_files
 from kubeforge import errors
 from kubeforge.config import families
-from kubeforge.operations.adoption import machines
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.state import local as states
+from kubeforge.workflows.adoption import machines
 
 Result = TypeVar("Result")
 _API_SERVICES = resources.GroupVersionResource(

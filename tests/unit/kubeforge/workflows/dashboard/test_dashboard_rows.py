@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.operations.dashboard import alerts, rows
+from kubeforge.workflows.dashboard import alerts, rows
 
 NOW = rows.to_unix_time("2026-12-21T08:00:00Z")
 

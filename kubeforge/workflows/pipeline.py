@@ -14,10 +14,10 @@ import msgspec
 from kubeforge import errors
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
-from kubeforge.stages import installation, preparation
-from kubeforge.stages.context import Context as Context
-from kubeforge.stages.context import Outcome as Outcome
-from kubeforge.stages.context import update_outcome
+from kubeforge.workflows import installation, preparation
+from kubeforge.workflows.context import Context as Context
+from kubeforge.workflows.context import Outcome as Outcome
+from kubeforge.workflows.context import update_outcome
 
 
 class Stage(msgspec.Struct, frozen=True):

@@ -9,8 +9,8 @@ from control_plane.component_base import kubelet_configuration
 from control_plane.component_base.flag_tables import kubelet as command_line
 from control_plane.component_base.flags import UsageError
 from kubeforge.config import kubelets, runtimes
-from kubeforge.operations.adoption import control_plane, machines
-from kubeforge.operations.adoption.findings import Findings
+from kubeforge.workflows.adoption import control_plane, machines
+from kubeforge.workflows.adoption.findings import Findings
 
 _FLAGS_SET_BY_ROLES = (
     *("config", "config-dir", "kubeconfig", "bootstrap-kubeconfig", "hostname-override", "node-ip"),

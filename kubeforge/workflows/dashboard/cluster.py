@@ -22,12 +22,12 @@ from kubeforge import errors
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
-from kubeforge.operations.dashboard import alerts, pending, rows
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.builtin_objects import admin_client
-from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
+from kubeforge.workflows.dashboard import alerts, pending, rows
+from kubeforge.workflows.plan import stage as plan
 
 HEALTH_POLL_SECONDS = 5.0
 """Seconds between API health checks."""

@@ -15,9 +15,9 @@ from typing import Any
 from control_plane.component_base import ciphers
 from control_plane.component_base.flags import UsageError
 from kubeforge.config import component_flags, families, scheduler, software
-from kubeforge.operations.adoption import keys, machines
-from kubeforge.operations.adoption.findings import Findings
 from kubeforge.state import local as states
+from kubeforge.workflows.adoption import keys, machines
+from kubeforge.workflows.adoption.findings import Findings
 
 API, CONTROLLERS, SCHEDULER = "kube-apiserver", "kube-controller-manager", "kube-scheduler"
 _AUDIT_LOG = "/var/log/kube-apiserver/audit.log"

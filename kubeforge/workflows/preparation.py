@@ -8,13 +8,12 @@ from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import lost_volumes, removal_plan
 from kubeforge.operations.upgrade import software, upgrade
-from kubeforge.stages import admin_host, limited_runs
+from kubeforge.stages import admin_host
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import webhook_cleanup as webhooks
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.bundle import python_dependencies, release, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.context import Context, Outcome, update_outcome
 from kubeforge.stages.converge import ansible, firewall
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import checks, kubelet_certificates, ownership
@@ -24,6 +23,8 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import renewals
+from kubeforge.workflows import limited_runs
+from kubeforge.workflows.context import Context, Outcome, update_outcome
 
 
 def prepare(context: Context, outcome: Outcome) -> Outcome:

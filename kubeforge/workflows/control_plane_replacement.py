@@ -11,7 +11,7 @@ from collections.abc import Callable
 import msgspec
 
 from kubeforge.inventory import clouds, model
-from kubeforge.stages import pipeline
+from kubeforge.workflows import pipeline
 
 
 def run(
