@@ -1,19 +1,20 @@
 """Ends a service shortly before its unit's memory limit, and keeps it from crashing in a loop.
 
 The kernel's OOM killer says nothing about the cause, and the restarted service would load the same objects
-again. So a thread watches the process's size. Near the limit it names the suspected object, records that in a
-file which outlives the process, and exits. If the same namespace is suspected again soon, the next process
-pauses it (``client.paused_namespaces``). When the pause is over, the service restarts to try again.
+again. So a thread watches the process's size. Near the limit it interrupts the main thread, which names the
+suspected object, records that in a file which outlives the process, and exits. If the same namespace is
+suspected again soon, the next process pauses it (``client.paused_namespaces``). When the pause is over, the
+service restarts to try again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import logging
 import os
 import resource
 import signal
-import sys
 import threading
 import time
 import traceback
@@ -41,6 +42,7 @@ FIRST_PAUSE, LONGEST_PAUSE, RECORD_LIFETIME = 300.0, 3600.0, 7200.0
 #: Objects in a page of a list, by the number of exits without a suspect. A page of 500 large objects can fill
 #: the memory before any of them is cached or dropped.
 _PAGE_SIZES: Final = (50, 50, 5)
+_EXIT_SIGNAL: Final = signal.SIGRTMIN
 
 PAUSED: Final = Gauge(
     "kubeforge_paused_namespace",
@@ -77,7 +79,7 @@ def read_records(path: Path, now: float) -> dict[str, Record]:
 
 
 class Guard:
-    """Guards the calling thread's process. ``limit`` is in bytes."""
+    """Guards this process, whose main thread creates it. ``limit`` is in bytes."""
 
     def __init__(self, path: Path, limit: int) -> None:
         self._path, self._limit = path, limit
@@ -85,6 +87,17 @@ class Guard:
         self._records = read_records(path, time.monotonic())
         self._resume_at = float("inf")
         self._allocation_limits = resource.getrlimit(resource.RLIMIT_DATA)
+        self._allocation_lock, self._is_exiting = threading.Lock(), False
+
+    def record_crash(self, report: str) -> None:
+        """Counts the previous process's crash, because libraries in C can crash when an allocation fails."""
+        log.error("The previous process crashed, possibly at its memory limit. %s", report)
+        self._record("", "and crashed")
+
+    def _record(self, namespace: str, reason: str) -> None:
+        earlier = self._records.get(namespace)
+        self._records[namespace] = Record(earlier.count + 1 if earlier else 1, time.monotonic(), reason)
+        atomic_write.write(self._path, msgspec.json.encode(self._records))
 
     def pause_namespaces(self) -> None:
         if self._records:
@@ -112,12 +125,13 @@ class Guard:
                 used = (resident - shared) * page
                 headroom = _EXIT_SHARE * self._limit - used
                 if headroom <= 0:
-                    self._stop_other_threads()
-                    frame = sys._current_frames()[self._thread_id]
-                    self.exit(frame for frame, _ in traceback.walk_stack(frame))
+                    signal.pthread_kill(self._thread_id, _EXIT_SIGNAL)
+                    return
                 if self._allocation_limits[0] == resource.RLIM_INFINITY:
                     allowed = mapped * page + int(_ALLOCATION_SHARE * self._limit) - used
-                    resource.setrlimit(resource.RLIMIT_DATA, (allowed, self._allocation_limits[1]))
+                    with self._allocation_lock:
+                        if not self._is_exiting:
+                            resource.setrlimit(resource.RLIMIT_DATA, (allowed, self._allocation_limits[1]))
                 if time.monotonic() >= self._resume_at:
                     log.info("Restarting to resume a paused namespace.")
                     self._resume_at = float("inf")
@@ -125,15 +139,13 @@ class Guard:
                 if stopped.wait(min(max(headroom / _FASTEST_GROWTH, 0.01), 2.0)):
                     return
 
-    def _stop_other_threads(self) -> None:
-        """They wait for the GIL from now on, until this one does I/O."""
-        sys.setswitchinterval(3600)
-        resource.setrlimit(resource.RLIMIT_DATA, self._allocation_limits)
-
     def exit(self, frames: Iterable[FrameType]) -> NoReturn:
         """Records and logs the suspect, and exits. ``frames`` start with the innermost."""
         try:
-            self._stop_other_threads()
+            signal.signal(_EXIT_SIGNAL, signal.SIG_IGN)
+            with self._allocation_lock:
+                self._is_exiting = True
+                resource.setrlimit(resource.RLIMIT_DATA, self._allocation_limits)
             informers = list(informer.INFORMERS)
             suspect = memory_blame.find_suspect(
                 ((item.resource.resource, obj) for item in informers for obj in item.lister.list()),
@@ -143,23 +155,12 @@ class Guard:
                 is_listing=not all(item.has_synced for item in informers),
             )
             namespace, reason = suspect or ("", "and found no namespace to be the cause")
-            earlier = self._records.get(namespace)
-            self._records[namespace] = Record(earlier.count + 1 if earlier else 1, time.monotonic(), reason)
-            # From here on the other threads run again, but cannot grow.
-            resource.setrlimit(
-                resource.RLIMIT_DATA, (_mapped_bytes() + (8 << 20), self._allocation_limits[1])
-            )
-            sys.setswitchinterval(0.001)
-            atomic_write.write(self._path, msgspec.json.encode(self._records))
+            self._record(namespace, reason)
             log.critical(
                 "Restarting: this service reached its memory limit of %d MiB %s.", self._limit >> 20, reason
             )
         finally:
             os._exit(1)
-
-
-def _mapped_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
 
 
 def _memory_error_in(error: BaseException) -> MemoryError | None:
@@ -172,7 +173,14 @@ def _memory_error_in(error: BaseException) -> MemoryError | None:
 def guard_memory(path: Path) -> Iterator[None]:
     """Runs the guard within the block. ``path`` holds its records."""
     guard, stopped = Guard(path, capacity.memory()), threading.Event()
+    crash_path = path.with_suffix(".crash")
+    crash_file = os.open(crash_path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+    if report := os.read(crash_file, 4096):
+        guard.record_crash(report.decode(errors="replace"))
+        os.ftruncate(crash_file, 0)
+    faulthandler.enable(crash_file, all_threads=False)
     guard.pause_namespaces()
+    signal.signal(_EXIT_SIGNAL, lambda _, top: guard.exit(frame for frame, _ in traceback.walk_stack(top)))
     threading.Thread(target=guard.watch, args=(stopped,), name="memory-guard", daemon=True).start()
     try:
         yield

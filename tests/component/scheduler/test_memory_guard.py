@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -34,6 +35,11 @@ async def serve(stop):
 
 sys.exit(app.run(serve))
 """
+#: msgspec crashes if it cannot allocate a string.
+DECODES = (
+    "import msgspec, time; text = msgspec.json.encode('x' * {}); "
+    "return [(msgspec.json.decode(text), time.sleep(0.002)) for _ in range({})]"
+)
 
 
 def start(directory: Path, program: str, *arguments: str) -> subprocess.Popen[bytes]:
@@ -96,11 +102,32 @@ def test_scheduler_serves_other_namespaces_after_one_has_filled_its_memory(launc
         if record and record.paused_until:
             break
     assert "of objects from the namespace tenant, of which pods tenant/p" in log
-    with start(tmp_path, SCHEDULER, *flags) as process:
-        try:
-            waiting.eventually(
-                lambda: admin.get("/api/v1/namespaces/victim/pods/p").json["spec"].get("nodeName")
-            )
-            assert process.poll() is None
-        finally:
-            process.kill()
+
+    def is_scheduled() -> bool:
+        return "nodeName" in admin.get("/api/v1/namespaces/victim/pods/p").json["spec"]
+
+    # The pages of the paused pods can still be too large. Then the unit restarts with smaller ones.
+    for _ in range(3):
+        with start(tmp_path, SCHEDULER, *flags) as process:
+            try:
+                waiting.eventually(lambda: is_scheduled() or process.poll() is not None)
+            finally:
+                process.kill()
+        if is_scheduled():
+            break
+    assert is_scheduled()
+
+
+def test_service_does_not_run_on_while_its_record_is_written_to_a_slow_disk(tmp_path: Path):
+    slow_disk = "import os, time\nos.fsync = lambda descriptor: time.sleep(0.5)\n"
+    code, log = run_to_exit(tmp_path, slow_disk + EXPANDS.format(DECODES.format(1 << 20, 500)))
+    assert code == 1 and "while it processed the object tenant/huge" in log
+
+
+def test_crash_in_a_library_is_logged_by_the_next_process_which_lists_smaller_pages(tmp_path: Path):
+    code, _ = run_to_exit(tmp_path, EXPANDS.format("import ctypes; ctypes.string_at(0)"))
+    assert code == -signal.SIGSEGV
+    code, log = run_to_exit(tmp_path, EXPANDS.format("import os; os._exit(0)"))
+    assert code == 0 and "The previous process crashed" in log and "in expand" in log
+    assert memory_guard.read_records(tmp_path / "records.json", time.monotonic())[""].count == 1
+    assert "crashed" not in run_to_exit(tmp_path, EXPANDS.format("import os; os._exit(0)"))[1]
