@@ -9,7 +9,8 @@ are those of the files in the tagged sources.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import functools
+from collections.abc import Iterator, Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -24,6 +25,9 @@ VXLAN_PORT = 8472
 It is the default of flannel and Cilium. Calico is configured to use it.
 """
 _VXLAN = f"udp {VXLAN_PORT}"
+_NATIVE_ROUTING_VALUES = ("autoDirectNodeRoutes", "ipv4NativeRoutingCIDR")
+_INSPECTED_VALUES = ("tunnelPort", "tunnelProtocol", "k8sServiceHost")
+"""The values of Cilium's chart that firewalls and dry runs depend on."""
 
 
 class Plugin(msgspec.Struct, frozen=True, kw_only=True):
@@ -135,8 +139,13 @@ def needs_addons(settings: schema.ClusterSettings) -> bool:
     return is_third_party(settings) or not settings.kube_proxy
 
 
-def with_plugin_addon(settings: schema.ClusterSettings) -> schema.ClusterSettings:
-    """Return the settings with the plugin's add-on, which comes first unless it is already listed."""
+def with_plugin_addon(
+    settings: schema.ClusterSettings, *, nodes: int = 0, file_values: Sequence[dict[Any, Any]] = ()
+) -> schema.ClusterSettings:
+    """Return the settings with the plugin's add-on, which comes first unless it is already listed.
+
+    `nodes` is the number of nodes, if known. `file_values` is the content of its chart's `value_files`.
+    """
     plugin = PLUGINS.get(settings.network.plugin)
     if plugin is None:
         return settings
@@ -145,19 +154,50 @@ def with_plugin_addon(settings: schema.ClusterSettings) -> schema.ClusterSetting
     if name not in {addon.name for addon in configured_addons}:
         configured_addons = (plugin.addon, *configured_addons)
     updated_addons = tuple(
-        _with_network_values(addon, settings) if addon.name == name else addon for addon in configured_addons
+        _with_network_values(addon, settings, nodes, file_values) if addon.name == name else addon
+        for addon in configured_addons
     )
     return msgspec.structs.replace(settings, addons=updated_addons)
 
 
 def _with_network_values(
-    addon: addons.AddonSettings, settings: schema.ClusterSettings
+    addon: addons.AddonSettings,
+    settings: schema.ClusterSettings,
+    nodes: int,
+    file_values: Sequence[dict[Any, Any]],
 ) -> addons.AddonSettings:
-    """Pass the network settings to a chart as values. The user's values take precedence."""
+    """Give a chart the default namespace and the network settings. The user's values take precedence."""
     if addon.source_type != "chart":
         return addon
-    values = _deep_merge(_cilium_values(settings), addon.chart.values)
-    return msgspec.structs.replace(addon, chart=msgspec.structs.replace(addon.chart, values=values))
+    from_files: dict[Any, Any] = functools.reduce(_deep_merge, file_values, {})
+    derived = _cilium_values(settings)
+    if nodes == 1:
+        derived["operator"] = {"replicas": 1}  # The chart's two replicas cannot share a node.
+    if _deep_merge(from_files, addon.chart.values).get("routingMode") == "tunnel":
+        derived = {key: value for key, value in derived.items() if key not in _NATIVE_ROUTING_VALUES}
+    # Helm prefers `values` to files, so they repeat what the files say about the keys that we set or read.
+    repeated = _select(from_files, dict.fromkeys(_INSPECTED_VALUES) | derived)
+    values = _deep_merge(_deep_merge(derived, repeated), addon.chart.values)
+    return msgspec.structs.replace(
+        addon,
+        namespace=addon.namespace or PLUGINS[addon.name].addon.namespace,
+        chart=msgspec.structs.replace(addon.chart, values=values),
+    )
+
+
+def _select(values: Any, shape: Any) -> Any:
+    """Return the part of `values` whose keys are in `shape`."""
+    if not (isinstance(values, dict) and isinstance(shape, dict)):
+        return values
+    return {key: _select(values[key], shape[key]) for key in shape if key in values}
+
+
+def values_without_lookup(addon: addons.AddonSettings, api_host: str) -> dict[Any, Any]:
+    """Return a chart's values for rendering it where Helm cannot read `cluster-info`."""
+    if addon.name == "cilium" and addon.chart.values.get("k8sServiceHost") == "auto":
+        # A cloud's address is unknown until its machines exist.
+        return addon.chart.values | {"k8sServiceHost": api_host or "kubernetes.invalid"}
+    return addon.chart.values
 
 
 def _cilium_values(settings: schema.ClusterSettings) -> dict[Any, Any]:

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import decode, kubelets, network_plugins, schema
+from kubeforge.config import backups, decode, kubelets, network_plugins, schema
 from kubeforge.inventory import (
     clouds,
     connection,
@@ -30,6 +30,7 @@ from kubeforge.inventory import (
     machine_addresses,
     members,
     model,
+    plugin_values,
     pool_sizes,
     source_locations,
     validate,
@@ -121,7 +122,9 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
     if not reader.problems:
         reader.problems += validate.validate_inventory(inventory, reader.locate_key)
         inventory = _with_invalid_values(reader, inventory, raw)
-    settings = network_plugins.with_plugin_addon(inventory.settings)
+    settings = network_plugins.with_plugin_addon(
+        inventory.settings, nodes=len(inventory.cluster), file_values=plugin_values.read(inventory)
+    )
     return msgspec.structs.replace(
         inventory, settings=settings, counts=counts, unread=reader.unread_variables
     )
@@ -221,6 +224,9 @@ def _cloud_inventory(
         # Machines of a cloud are never in one subnet.
         network = msgspec.structs.replace(settings.network, mode="vxlan")
         settings = msgspec.structs.replace(settings, network=network)
+    if settings.provider == "aws" and "region" not in ((raw.get("backup") or {}).get("s3") or {}):
+        backup = backups.with_default_region(settings.backup, settings.cloud.region)
+        settings = msgspec.structs.replace(settings, backup=backup)
     if settings.monitoring.enabled:
         access_settings = msgspec.structs.replace(settings.cloud.access, metrics=True)
         settings = msgspec.structs.replace(

@@ -5,9 +5,10 @@ Charts get them as values; see `kubeforge.config.network_plugins`.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -17,6 +18,15 @@ from kubeforge.config import network_plugins, schema
 
 _VXLAN_OVERHEAD_BYTES = 50
 """Bytes that flannel subtracts from its configured MTU."""
+_STOCK_VALUES = {
+    "Network": ("10.244.0.0/16",),
+    "Backend.Type": ("vxlan",),
+    "veth_mtu": ("0",),
+    "calico_backend": ("bird",),
+    "CALICO_IPV4POOL_IPIP": ("Always", "Never"),
+    "CALICO_IPV4POOL_VXLAN": ("Never",),
+}
+"""The values in the plugins' own manifests, which nobody chose."""
 
 
 def apply_network_settings(
@@ -36,6 +46,43 @@ def apply_network_settings(
             "manifest, or set network.plugin: none and configure it yourself"
         )
     return configured_objects
+
+
+def overridden_values(name: str, objects: Sequence[Object], settings: schema.ClusterSettings) -> list[str]:
+    """Return a warning for each value that the user edited in the manifests and the settings replace."""
+    if name != settings.network.plugin or name not in _CONFIGURERS:
+        return []
+    warnings = []
+    for obj in objects:
+        configured_object = copy.deepcopy(obj)
+        with contextlib.suppress(ValueError):  # `apply_network_settings` reports it
+            _CONFIGURERS[name][1](configured_object, settings)
+            applied = dict(_network_values(configured_object))
+            warnings += [
+                f"{key} is set in its manifests, but the settings pod_cidr, network.mode and network.mtu "
+                f"{f'make it {applied[key]}' if key in applied else 'remove it'}; change those, or set "
+                "network.plugin: none in a new cluster"
+                for key, value in _network_values(obj)
+                if value != applied.get(key) and value not in _STOCK_VALUES.get(key, ())
+            ]
+    return warnings
+
+
+def _network_values(obj: Object) -> Iterator[tuple[str, str]]:
+    """Yield the values in an object that the settings may replace. Raises: ValueError."""
+    data = obj.get("data")
+    if obj.get("kind") == "ConfigMap" and isinstance(data, dict):
+        yield from ((key, str(data[key])) for key in ("veth_mtu", "calico_backend") if key in data)
+        network = json.loads(data.get("net-conf.json", "{}"))
+        yield from ((key, str(network[key])) for key in ("Network", "IPv6Network") if key in network)
+        backend = network.get("Backend")
+        if isinstance(backend, dict):
+            yield from ((f"Backend.{key}", str(value)) for key, value in backend.items())
+    elif obj.get("kind") == "DaemonSet":
+        pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
+        for container in pod.get("containers") or ():
+            for variable in (container.get("env") or ()) if container.get("name") == "calico-node" else ():
+                yield str(variable.get("name")), str(variable.get("value", "a reference"))
 
 
 def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:

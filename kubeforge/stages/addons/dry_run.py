@@ -11,6 +11,7 @@ from control_plane.client import rest
 from kubeforge.dev.check import documents
 from kubeforge.stages.addons import (
     applied_records,
+    cni_placement,
     health,
     helm_commands,
     kinds,
@@ -47,6 +48,7 @@ async def plan_changes(
     records = await applied_records.read(api)
     result: list[tuple[str, server_side_apply.Change]] = []
     retained_keys: list[objects.Key] = []
+    addons = [await cni_placement.keep_in_place(api, addon, records.get(addon.name)) for addon in addons]
     for addon in addons:
         record = records.get(addon.name)
         if addon.settings.namespace:

@@ -50,20 +50,46 @@ class Helm:
 
     async def render_chart(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
         """Return the objects that the chart would render. Raises: HelmError."""
-        if new:
-            # An upgrade's dry run needs the chart's CRDs, which may not be installed yet.
-            version = f"--kube-version={KUBERNETES_VERSION}"
-            arguments = [
-                "template",
-                addon.name,
-                *_chart_arguments(addon, namespace),
-                "--include-crds",
-                "--no-hooks",
-            ]
-            return release_secrets.parse((await self._run_helm([*arguments, version], addon.values)).decode())
-        dry_run_flag = "--dry-run=server" if await self._is_version_at_least(3, 13) else "--dry-run"
-        output = await self._run_helm_upgrade(addon, namespace, [dry_run_flag, "--output=json"])
+        can_look_up = await self._is_version_at_least(3, 13)
+        try:
+            if new:
+                # An upgrade's dry run needs the chart's CRDs, which may not be installed yet.
+                return await self._render_new_release(addon, namespace, can_look_up=can_look_up)
+            output = await self._run_helm_upgrade(
+                addon if can_look_up else _with_offline_values(addon),
+                namespace,
+                ["--dry-run=server" if can_look_up else "--dry-run", "--output=json"],
+            )
+        except HelmError as error:
+            if can_look_up or "template" not in str(error):
+                raise
+            raise HelmError(
+                f"{error} (Helm 3.12 cannot evaluate lookup in a dry run; if the chart uses it, `up` may "
+                "still succeed)"
+            ) from error
         return release_secrets.parse(str(msgspec.json.decode(output)["manifest"]))
+
+    async def render_offline(self, addon: sources.Addon, namespace: str) -> list[Object]:
+        """Return the chart's objects and hooks, except tests, without a cluster. Raises: HelmError."""
+        return await self._template(_with_offline_values(addon), namespace, "--skip-tests")
+
+    async def _render_new_release(
+        self, addon: sources.Addon, namespace: str, *, can_look_up: bool
+    ) -> list[Object]:
+        if not can_look_up:
+            return await self._template(_with_offline_values(addon), namespace, "--no-hooks")
+        try:
+            return await self._template(addon, namespace, "--no-hooks", "--dry-run=server")
+        except HelmError as error:
+            # With a server, Helm 4 also rejects kinds whose CRDs are still to be installed.
+            with contextlib.suppress(HelmError):
+                return await self._template(_with_offline_values(addon), namespace, "--no-hooks")
+            raise error from None
+
+    async def _template(self, addon: sources.Addon, namespace: str, *flags: str) -> list[Object]:
+        arguments = ["template", addon.name, *_chart_arguments(addon, namespace), "--include-crds", *flags]
+        output = await self._run_helm([*arguments, f"--kube-version={KUBERNETES_VERSION}"], addon.values)
+        return release_secrets.parse(output.decode())
 
     async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
         """Uninstall a release and wait for its deletion. Raises: HelmError."""
@@ -118,6 +144,10 @@ async def _terminate(process: asyncio.subprocess.Process) -> None:
     except TimeoutError:
         process.kill()
         await process.wait()
+
+
+def _with_offline_values(addon: sources.Addon) -> sources.Addon:
+    return msgspec.structs.replace(addon, values=addon.offline_values or addon.values)
 
 
 def _chart_arguments(addon: sources.Addon, namespace: str) -> list[str]:

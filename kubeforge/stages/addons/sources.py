@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import addons
+from kubeforge.config import addons, network_plugins
 from kubeforge.dev.check import documents
 from kubeforge.dev.check import sources as files
 from kubeforge.dev.check.model import Finding
@@ -25,7 +25,9 @@ _MAX_FILE_BYTES = 64 * 2**20
 class Addon(msgspec.Struct, frozen=True, kw_only=True):
     """A loaded add-on: either `manifests`, or a `chart` reference for Helm with `values` as JSON.
 
-    `digest` covers the manifests, or the chart and its values.
+    `digest` covers the manifests, or the chart and its values. `offline_values` replace `values` where Helm
+    cannot read the cluster. `is_cni` marks the add-on of `network.plugin`, and `may_be_cni` also every
+    add-on of a cluster whose plugin the user installs. `warnings` name what is not applied as written.
     """
 
     settings: addons.AddonSettings
@@ -34,6 +36,10 @@ class Addon(msgspec.Struct, frozen=True, kw_only=True):
     value_files: tuple[str, ...] = ()
     values: bytes = b""
     digest: str = ""
+    offline_values: bytes = b""
+    is_cni: bool = False
+    may_be_cni: bool = False
+    warnings: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -77,7 +83,7 @@ def _read_addon(addon: addons.AddonSettings, inventory: model.Inventory, problem
     inventory_dir = inventory.path.parent
     try:
         if addon.source_type == "chart":
-            return _load_chart(addon, inventory_dir, messages)
+            return _with_network_details(_load_chart(addon, inventory_dir, messages), inventory)
         manifests: list[documents.Manifest] = []
         for source in _read_manifest_texts(addon, inventory_dir, messages):
             for parsed_document in [source] if isinstance(source, Finding) else documents.read(source):
@@ -90,15 +96,30 @@ def _read_addon(addon: addons.AddonSettings, inventory: model.Inventory, problem
         if not manifests and not messages:
             messages.append("it contains no manifests (.yaml, .yml or .json files)")
         messages += _untrackable_object_errors(manifests)
+        warnings: list[str] = []
         if not messages:
+            originals = [manifest.object for manifest in manifests]
+            warnings += cni_manifests.overridden_values(addon.name, originals, inventory.settings)
             _patch_cni_manifests(addon.name, manifests, inventory, messages)
         digest = objects.digest([manifest.object for manifest in manifests])
-        return Addon(settings=addon, manifests=tuple(manifests), digest=digest)
+        return Addon(settings=addon, manifests=tuple(manifests), digest=digest, warnings=tuple(warnings))
     except errors.ConfigError as error:
         messages += error.problems
         return Addon(settings=addon)
     finally:
         problems += [f"add-on {addon.name}: {text}" for text in messages]
+
+
+def _with_network_details(addon: Addon, inventory: model.Inventory) -> Addon:
+    plugin = inventory.settings.network.plugin
+    is_cni = addon.name == plugin and plugin in network_plugins.PLUGINS
+    values = network_plugins.values_without_lookup(addon.settings, inventory.api_host)
+    return msgspec.structs.replace(
+        addon,
+        offline_values=msgspec.json.encode(_stringify_keys(values), order="sorted"),
+        is_cni=is_cni,
+        may_be_cni=is_cni or plugin == network_plugins.NONE,
+    )
 
 
 def _patch_cni_manifests(

@@ -20,6 +20,7 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.stages.addons import applied_records as notes
 from kubeforge.stages.addons import (
+    cni_placement,
     dry_run,
     helm_commands,
     kinds,
@@ -42,7 +43,7 @@ _NAMESPACE_SECONDS = 60.0
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The changes that were made. `notes` warn about objects that were kept."""
+    """The changes that were made. `notes` warn about objects that were kept or not applied as written."""
 
     changes: tuple[server_side_apply.Change, ...] = ()
     notes: tuple[str, ...] = ()
@@ -127,8 +128,18 @@ class _AddonReconciler:
         self._owned_keys = {key for record in records.values() for key in record.objects}
         configured_names = {addon.name for addon in self._addons}
         applied_records: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
-        for position, addon in enumerate(self._addons):
-            applied_records.append(await self._apply_addon(addon, position, records.get(addon.name)))
+        for position, listed_addon in enumerate(self._addons):
+            addon = await cni_placement.keep_in_place(self._api, listed_addon, records.get(listed_addon.name))
+            self._warnings += [f"add-on {addon.name}: {warning}" for warning in addon.warnings]
+            try:
+                applied_records.append(await self._apply_addon(addon, position, records.get(addon.name)))
+            except errors.VerifyError as error:
+                if not addon.warnings:
+                    raise
+                # What was not applied as written may be the cause.
+                raise errors.VerifyError(
+                    "; ".join((error.message, *addon.warnings)), hint=error.hint
+                ) from error
         # Prune last, because objects may have moved between add-ons.
         retained_keys = [key for _, new_record in applied_records for key in new_record.objects]
         for stored_record, new_record in applied_records:

@@ -22,7 +22,7 @@ def needs_reinstall(addon: sources.Addon, record: applied_records.AppliedRecord)
     """Return whether to uninstall first, because Helm neither adopts objects nor moves a release."""
     if bool(addon.chart) != bool(record.chart):
         return True
-    return bool(addon.chart) and record.namespace != addon.settings.namespace
+    return bool(addon.chart) and (record.namespace or "default") != (addon.settings.namespace or "default")
 
 
 async def upgrade_reason(

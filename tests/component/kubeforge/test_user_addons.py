@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import shutil
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,15 +16,11 @@ import yaml
 from control_plane.api.resources import SECRETS
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.inventory import load, model
 from kubeforge.stages.addons import applied_records as notes
-from kubeforge.stages.addons import report, sources, stage, webhook_cleanup
+from kubeforge.stages.addons import report, webhook_cleanup
 from kubeforge.stages.builtin_objects import admin_client
-from kubeforge.state import local as states
+from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
-_ROOT = Path(__file__).parents[3]
-_BINARIES = _ROOT / ".cache/bin"
-_HOSTS = {"control_plane": {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}}}
 _THINGS = """
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -67,66 +61,9 @@ def cluster() -> Iterator[launch.RunningCluster]:
         yield running
 
 
-class InventoryDirectory:
-    """An administrator's directory with an inventory, for a cluster that several of them share."""
-
-    def __init__(self, directory: Path, kubeconfig: Path) -> None:
-        self.folder = directory
-        self.state = states.ClusterState(directory / "state")
-        self.state.root.mkdir()
-        shutil.copy(kubeconfig, self.state.super_admin_kubeconfig)
-        self.messages: list[str] = []
-
-    def write(self, name: str, *objects: Any) -> str:
-        path = self.folder / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        texts = [item if isinstance(item, str) else yaml.safe_dump(item) for item in objects]
-        path.write_text("\n---\n".join(texts))
-        return name
-
-    def inventory(self, *addons: dict[str, Any]) -> model.Inventory:
-        path = self.folder / "cluster.yml"
-        settings = {"vars": {"kubeforge": {"addons": list(addons)}}, "children": _HOSTS}
-        path.write_text(yaml.safe_dump({"all": settings}))
-        return load.load(path)
-
-    def read(self, *addons: dict[str, Any]) -> tuple[sources.Addon, ...]:
-        return sources.read(self.inventory(*addons))
-
-    def up(self, *addons: dict[str, Any]) -> tuple[list[str], tuple[str, ...]]:
-        """Returns what was changed and what is reported to the administrator."""
-        result = stage.run(self.read(*addons), self.state, lambda name, text: self.messages.append(text))
-        return [f"{change.action} {change.key}" for change in result.changes], result.notes
-
-    def plan(self, *addons: dict[str, Any]) -> dict[str, str]:
-        changes = stage.plan(self.read(*addons), self.state)
-        return {f"{name}: {change.action} {change.key}": change.diff for name, change in changes}
-
-    def run(self, program: str, *arguments: str) -> str:
-        environment = {**os.environ, "KUBECONFIG": str(self.state.super_admin_kubeconfig)}
-        result = subprocess.run(
-            [program, *arguments], env=environment, capture_output=True, text=True, check=False, timeout=60
-        )
-        assert result.returncode == 0, result.stderr
-        return result.stdout
-
-    def get(self, *arguments: str) -> Any:
-        return json.loads(self.run("kubectl", "get", *arguments, "-o", "json"))
-
-
 @pytest.fixture
 def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], None]:
-    """Puts a released program on the PATH, as the only version of it there."""
-    directory = tmp_path / "programs"
-    directory.mkdir()
-    monkeypatch.setenv("PATH", f"{directory}:/bin:/usr/bin")
-
-    def add(name: str, release: str) -> None:
-        if not (_BINARIES / release).exists():
-            pytest.skip(f"{release} is not there: scripts/fetch_clients.py brings it")
-        (directory / name).symlink_to(_BINARIES / release)
-
-    return add
+    return program_directory(tmp_path, monkeypatch)
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -10,6 +11,7 @@ import pytest
 
 from kubeforge.config import addons, dns, families, metal, network_plugins, schema
 from kubeforge.config.pod_network import NetworkSettings
+from kubeforge.inventory import load
 from kubeforge.stages.addons import cni_manifests
 
 ANNOUNCED = metal.MetalLoadBalancerSettings(addresses=("192.0.2.1",))
@@ -219,3 +221,50 @@ def test_cilium_tunnel_port_is_opened_on_machines_and_warned_about_in_a_cloud(va
     given = settings("cilium", provider="aws", addons=(addon,))
     assert f"udp {port}" in network_plugins.node_traffic(given)
     assert ("cloud's firewall" in "".join(network_plugins.plugin_warnings(given))) == (port != 8472)
+
+
+def test_cilium_tunnel_port_in_a_value_file_is_opened_too(tmp_path: Path) -> None:
+    (tmp_path / "values.yaml").write_text("tunnelPort: 8473\n")
+    (tmp_path / "broken.yaml").write_text("{")
+    chart = {"name": "./chart", "value_files": ["values.yaml", "broken.yaml", "missing.yaml"]}
+    variables = {"network": {"plugin": "cilium"}, "addons": [{"name": "cilium", "chart": chart}]}
+    groups = {"control_plane": {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}}}
+    path = tmp_path / "cluster.yml"
+    path.write_text(json.dumps({"all": {"vars": {"kubeforge": variables}, "children": groups}}))
+    assert "udp 8473" in network_plugins.node_traffic(load.load(path).settings)
+
+
+def _calico(mtu: str, ipip: str) -> list[dict[str, Any]]:
+    pod = {"containers": [{"name": "calico-node", "env": [{"name": "CALICO_IPV4POOL_IPIP", "value": ipip}]}]}
+    return [
+        {"kind": "ConfigMap", "data": {"veth_mtu": mtu, "calico_backend": "bird"}},
+        {"kind": "DaemonSet", "spec": {"template": {"spec": pod}}},
+    ]
+
+
+def _flannel_with(**network: Any) -> list[dict[str, Any]]:
+    return [{"kind": "ConfigMap", "data": {"net-conf.json": json.dumps(network)}}]
+
+
+@pytest.mark.parametrize("mode", ["routes", "vxlan"])
+@pytest.mark.parametrize(
+    ("plugin", "manifests", "keys"),
+    [
+        ("flannel", flannel(), []),
+        ("flannel", _flannel_with(Network="10.7.0.0/16"), []),
+        ("flannel", _flannel_with(Network="10.9.0.0/16"), ["Network"]),
+        (
+            "flannel",
+            _flannel_with(Backend={"Type": "wireguard", "PSK": "secret"}),
+            ["Backend.Type", "Backend.PSK"],
+        ),
+        ("calico", _calico("0", "Always"), []),
+        ("calico", _calico("1300", "CrossSubnet"), ["veth_mtu", "CALICO_IPV4POOL_IPIP"]),
+    ],
+)
+def test_edited_manifest_values_that_the_settings_replace_are_reported(
+    plugin: str, manifests: Any, keys: list[str], mode: str
+) -> None:
+    warnings = cni_manifests.overridden_values(plugin, manifests, settings(plugin, network={"mode": mode}))
+    assert [warning.split()[0] for warning in warnings] == keys
+    assert "secret" not in "".join(warnings)
