@@ -61,6 +61,14 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+def with_default_region(settings: BackupSettings, region: str) -> BackupSettings:
+    """Return the settings with the cluster's AWS region, if the target is a bucket in AWS."""
+    endpoint = settings.s3.endpoint
+    if not settings.target.startswith(bucket.SCHEME) or (endpoint and f".{region}." not in endpoint):
+        return settings
+    return msgspec.structs.replace(settings, s3=msgspec.structs.replace(settings.s3, region=region))
+
+
 def object_storage_location(settings: BackupSettings) -> bucket.Location | None:
     """Return the object storage connection settings, or None if the target is a directory."""
     if not settings.target.startswith(bucket.SCHEME):

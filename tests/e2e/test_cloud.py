@@ -42,6 +42,7 @@ def cloud_inventory(bare_metal_ssh_key: Path, *pools: Object, disk: int = 40) ->
         "access": {"nodes_from": [str(ec2.OUTSIDE)]},
         "control_plane": {"count": 1, "disk": disk},
         "pools": list(pools),
+        "csi": False,  # The machines reach no registry, and `up` would wait for the driver.
     }
     metal_host = {
         "ansible_host": ec2.METAL,

@@ -32,6 +32,7 @@ _TIMEOUT: Final = 60.0
 _RETRY_DELAYS: Final = (1.0, 5.0)
 """Seconds before the second try and the third."""
 _ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[\w.=-]+)*)/?")
+_AWS_REGION: Final = re.compile(r"[a-z]+(-[a-z]+)+-\d+")
 _ResultT = TypeVar("_ResultT")
 
 
@@ -83,7 +84,9 @@ def request_endpoint(location: Location) -> tuple[str, str, str]:
 class Bucket:
     """A client for the objects under a prefix, to which names are relative.
 
-    Methods make three attempts on transient errors. Raises: StoreError.
+    Methods make three attempts on transient errors, and follow AWS to the bucket's region.
+
+    Raises: StoreError.
     """
 
     def __init__(
@@ -226,6 +229,10 @@ class Bucket:
         region = response.getheader("x-amz-bucket-region")
         if region and region != self._location.region:
             reason += f" (the bucket's region is {region})"
+            if not self._location.endpoint and _AWS_REGION.fullmatch(region):
+                self._location = msgspec.structs.replace(self._location, region=region)
+                self._scheme, self._host, self._base_path = request_endpoint(self._location)
+                return _TransientError(f"{response.status} {reason}")
         text = f"{response.status} {reason}"
         if response.status >= http.HTTPStatus.INTERNAL_SERVER_ERROR or response.status in (408, 429):
             return _TransientError(text)

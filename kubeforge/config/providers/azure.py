@@ -185,7 +185,10 @@ def _cloud_controller_config(
         "userAssignedIdentityID": details.get("identity"),
         "tagsMap": settings.tags,
     }
-    return json.dumps({key: value for key, value in values.items() if value}, indent=2) + "\n"
+    config = {key: value for key, value in values.items() if value}
+    # A label excludes the control plane where there are workers. Without them, it has to take the traffic.
+    config["excludeMasterFromStandardLB"] = False
+    return json.dumps(config, indent=2) + "\n"
 
 
 CLOUD = interface.Cloud(

@@ -21,8 +21,13 @@ _NETWORKS = re.compile(
     rf"(?:(?:https://\S+/)?projects/(?P<project>[-a-z0-9.:]+)/global/networks/)?(?P<name>{_NAME})"
 )
 _TAG_KEY, _TAG_VALUE = re.compile(r"[a-z][-_a-z0-9]{0,62}"), re.compile(r"[-_a-z0-9]{0,63}")
-#: Machine series that support only Hyperdisk.
-_HYPERDISK = re.compile(r"(a4x?|c4[ad]?|g4|h4d|m4|n4[ad]?|x4|z3)-")
+#: Machine types that support only Hyperdisk.
+_HYPERDISK = re.compile(r"(a3-ultragpu|a4x?|c4[ad]?|ct6e|g4|h4d|m4|n4[ad]?|tpu\d+x|x4|z3)-|.*-metal$")
+#: Machine types with GPUs or TPUs, those for HPC, and Z3 with more than 18 TiB of local SSD.
+#: Source: cloud.google.com/compute/docs/instances/live-migration-process#limitations.
+_WITHOUT_LIVE_MIGRATION = re.compile(
+    r"(a\d+x?|g[2-9]|ct\d+[a-z]*|tpu\d+x|h\d+d?)-|z3-highmem-(88$|88-highlssd|176)"
+)
 #: Letters of the first three zones, in regions where they are not a, b and c.
 _ZONE_LETTERS = {"europe-west1": "bcd", "us-east1": "bcd"}
 
@@ -39,6 +44,15 @@ def parse_existing_network(settings: cloud.CloudSettings) -> tuple[str, str]:
 def balanced_disk_type(size: str) -> str:
     """Return the balanced disk type that a machine type supports."""
     return "hyperdisk-balanced" if _HYPERDISK.match(size) else "pd-balanced"
+
+
+def is_bare_metal(size: str) -> bool:
+    return size.endswith("-metal")
+
+
+def can_live_migrate(size: str) -> bool:
+    """Return whether Google can move a running machine of this type to another host."""
+    return not is_bare_metal(size) and not _WITHOUT_LIVE_MIGRATION.match(size)
 
 
 def _default_zones(region: str) -> tuple[str, ...]:

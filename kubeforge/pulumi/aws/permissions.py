@@ -13,6 +13,8 @@ CONTROL_PLANE_ACTIONS = (
     # Elastic Load Balancing checks these two as the caller until the account has its service-linked role.
     "ec2:DescribeAccountAttributes",
     "ec2:DescribeInternetGateways",
+    # It checks this one for a Service with the annotation eip-allocations.
+    "ec2:DescribeAddresses",
     "ec2:DescribeInstances",
     "ec2:DescribeInstanceTypes",
     "ec2:DescribeVolumeStatus",

@@ -289,13 +289,13 @@ class GcpCluster(pulumi.ComponentResource):
             )
             if spec.group == "control_plane"
             else None,
-            # Some Arm series do not support Shielded VM and would reject the machine.
+            # Bare metal and some Arm series do not support Shielded VM and would reject the machine.
             shielded_instance_config=gcp.compute.InstanceShieldedInstanceConfigArgs(
                 enable_secure_boot=True, enable_vtpm=True, enable_integrity_monitoring=True
             )
-            if spec.architecture == "x86_64"
+            if spec.architecture == "x86_64" and not known.is_bare_metal(spec.size)
             else None,
-            scheduling=_spot_scheduling() if spec.spot else None,
+            scheduling=_scheduling(spec),
             # Another size stops and starts the machine instead of replacing it.
             allow_stopping_for_update=True,
             # The next `up` starts a machine that was stopped.
@@ -456,6 +456,15 @@ class GcpCluster(pulumi.ComponentResource):
             "provider_id": pulumi.Output.concat("gce://", machine.project, "/", zone, "/", machine.name),
             "zone": zone,
         }
+
+
+def _scheduling(spec: cloud_layout.PlannedMachine) -> gcp.compute.InstanceSchedulingArgs | None:
+    if spec.spot:
+        return _spot_scheduling()
+    if known.can_live_migrate(spec.size):
+        return None
+    # The default is live migration, with which Google rejects the machine.
+    return gcp.compute.InstanceSchedulingArgs(on_host_maintenance="TERMINATE", automatic_restart=True)
 
 
 def _spot_scheduling() -> gcp.compute.InstanceSchedulingArgs:

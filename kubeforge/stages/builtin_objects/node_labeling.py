@@ -10,13 +10,13 @@ from collections.abc import Mapping
 import msgspec
 
 from control_plane.api.meta import Object, annotations_of, labels_of
-from kubeforge.inventory import model
+from kubeforge.inventory import hybrid, model
 from kubeforge.stages.builtin_objects import field_ownership
 
 RECORD_ANNOTATION = "kubeforge.io/applied"
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
 DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
-"""Excludes control-plane nodes from load balancers, in clusters that have workers."""
+"""Excludes control-plane nodes from load balancers, in clusters whose workers can take that traffic."""
 _KEPT_LABELS = ("kubernetes.io/hostname", "kubernetes.io/os", "kubernetes.io/arch", "kubeforge.io/adopted")
 """Labels that a Node needs even if the inventory stops setting them, and that of an open adoption."""
 _STARTUP_TAINT_PREFIXES = (
@@ -40,7 +40,8 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
     labels = dict(machine.labels)
     if machine not in inventory.control_plane:
         return labels
-    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if inventory.workers else {}) | labels
+    has_other_backends = not all(map(hybrid.is_outside_cloud, inventory.workers))
+    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if has_other_backends else {}) | labels
 
 
 def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:

@@ -5,6 +5,7 @@ with the cluster's tag. The simulation itself allows everything.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -14,9 +15,16 @@ from botocore import exceptions
 
 from control_plane.cloud_controller_manager.providers.aws import config
 from control_plane.cloud_controller_manager.providers.aws.api import Api
+from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import PREFIX
 from control_plane.cloud_controller_manager.providers.aws.load_balancers import AwsLoadBalancers
 from kubeforge.pulumi.aws import permissions, tables
-from tests.component.cloud_controller_manager.aws_world import CLUSTER, ENVIRONMENT, AwsServer, SimulatedAws
+from tests.component.cloud_controller_manager.aws_world import (
+    CLUSTER,
+    ENVIRONMENT,
+    ZONES,
+    AwsServer,
+    SimulatedAws,
+)
 
 #: What a call changes, by the parameter that names it; the first that is there counts.
 _CHANGED = ("ListenerArn", "LoadBalancerArn", "TargetGroupArn", "GroupId")
@@ -30,7 +38,15 @@ class Role:
         self._statements = json.loads(permissions.control_plane_policy(CLUSTER))["Statement"]
 
     def check(self, params: Mapping[str, Any], model: Any, **kwargs: Any) -> None:
-        action = f"{model.service_model.endpoint_prefix}:{model.name}"
+        self._check_action(f"{model.service_model.endpoint_prefix}:{model.name}", params, model)
+        if model.name == "CreateLoadBalancer":
+            # Elastic Load Balancing makes these calls with the caller's permissions.
+            for name in ("DescribeAccountAttributes", "DescribeInternetGateways"):
+                self._check_action(f"ec2:{name}", {}, model)
+            if any("AllocationId" in mapping for mapping in params.get("SubnetMappings", ())):
+                self._check_action("ec2:DescribeAddresses", {}, model)
+
+    def _check_action(self, action: str, params: Mapping[str, Any], model: Any) -> None:
         tags = {
             "aws:RequestTag": {tag["Key"]: tag["Value"] for tag in params.get("Tags") or ()},
             "aws:ResourceTag": self._resource_tags(params),
@@ -101,6 +117,26 @@ async def test_iam_role_permits_changing_ports_and_deleting_load_balancer(
     assert world.targets(group) == {(instance["InstanceId"], 30090)}
     await controller.delete(CLUSTER, service((80, 30090)))
     assert world.load_balancers() == []
+
+
+async def test_iam_role_permits_load_balancer_with_elastic_ips(
+    world: SimulatedAws, controller: AwsLoadBalancers
+) -> None:
+    addresses = [world.ec2.allocate_address(Domain="vpc")["AllocationId"] for _ in ZONES]
+    web = service((80, 30080))
+    web["metadata"]["annotations"] = {f"{PREFIX}eip-allocations": ",".join(addresses)}
+    await controller.ensure_load_balancer(CLUSTER, web, [])
+    assert len(world.load_balancers()) == 1
+
+
+def test_iam_role_permits_every_call_in_the_source_of_the_provider() -> None:
+    source = "".join(path.read_text() for path in Path(config.__file__).parent.glob("*.py"))
+    calls = set(re.findall(r'\b(ec2|elbv2)(?:\.|,\s+")([a-z]+_[a-z_]+)', source))
+    services = {"ec2": "ec2", "elbv2": "elasticloadbalancing"}
+    actions = {f"{services[client]}:{method.title().replace('_', '')}" for client, method in calls}
+    statements = json.loads(permissions.control_plane_policy(CLUSTER))["Statement"]
+    assert len(actions) > 20
+    assert actions - {action for statement in statements for action in statement["Action"]} == set()
 
 
 async def test_instance_lookup_is_batched_by_ec2_filter_limit(

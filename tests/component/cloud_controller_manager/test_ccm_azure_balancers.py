@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +15,7 @@ from control_plane.cloud_controller_manager.interface import CloudError, Ingress
 from control_plane.cloud_controller_manager.providers.azure import config
 from control_plane.cloud_controller_manager.providers.azure.api import Api, ApiError
 from control_plane.cloud_controller_manager.providers.azure.load_balancers import AzureLoadBalancers
+from kubeforge.config import cloud, providers
 from tests.component.cloud_controller_manager.azure_world import LOCATION, NETWORK, SimulatedAzure
 
 NAME = "a1234567812341234123412345678901"
@@ -137,6 +140,21 @@ async def test_control_plane_nodes_are_not_in_backend_pool(
     (balancer,) = world.resources_of("loadBalancers")
     (pool,) = balancer["properties"]["backendAddressPools"]
     assert [member["name"] for member in pool["properties"]["loadBalancerBackendAddresses"]] == ["w0"]
+
+
+async def test_control_plane_is_in_backend_pool_with_the_installed_configuration(
+    world: SimulatedAzure, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    installed = providers.CLOUDS["azure"].controller_config("testing", cloud.CloudSettings(), None)
+    world.config.write_text(json.dumps(json.loads(installed) | json.loads(world.config.read_text())))
+    for name, value in world.environment.items():
+        monkeypatch.setenv(name, value)
+    with contextlib.closing(Api(config.load(str(world.config)))) as api:
+        nodes = [node("cp1", "10.80.0.9", control_plane=True)]
+        await AzureLoadBalancers(api).ensure_load_balancer("testing", service(), nodes)
+    (balancer,) = world.resources_of("loadBalancers")
+    (pool,) = balancer["properties"]["backendAddressPools"]
+    assert [member["name"] for member in pool["properties"]["loadBalancerBackendAddresses"]] == ["cp1"]
 
 
 async def test_azure_put_with_stale_etag_is_rejected(world: SimulatedAzure, api: Api) -> None:

@@ -12,9 +12,10 @@ import yaml
 
 from kubeforge import errors
 from kubeforge.cli import main
-from kubeforge.config import cloud, providers
+from kubeforge.config import backups, cloud, providers
 from kubeforge.inventory import clouds, connection, hybrid, load, members, model
 from kubeforge.operations.membership import removal_plan
+from kubeforge.stages.builtin_objects import node_labeling
 from kubeforge.stages.converge import variables
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -411,3 +412,38 @@ def test_init_writes_an_inventory_for_each_cloud(tmp_path: Path, provider: str) 
 def test_init_rejects_unknown_provider(tmp_path: Path) -> None:
     assert main.run(["init", str(tmp_path / "new.yml"), "--provider", "moon"]) == 3
     assert not (tmp_path / "new.yml").exists()
+
+
+@pytest.mark.parametrize(("pools", "backends"), [("[]", "cp1"), ("[{name: work, count: 1}]", "work-1")])
+def test_load_balancers_have_a_backend_when_other_workers_are_outside_the_cloud(
+    tmp_path: Path, pools: str, backends: str
+) -> None:
+    settings = (
+        "provider: aws\ncloud: {region: eu-central-1, control_plane: {count: 1}, "
+        f"pools: {pools}, access: {{nodes_from: [192.0.2.0/24]}}}}"
+    )
+    inventory = load.load(write(tmp_path, settings, "workers: {hosts: {rack1: {ansible_host: 192.0.2.10}}}"))
+    assert [backends] == [
+        machine.name
+        for machine in inventory.cluster
+        if not node_labeling.DEDICATED_LABELS.keys() & node_labeling.node_labels(inventory, machine).keys()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("provider", "s3", "region"),
+    [
+        ("aws", "{}", "eu-central-1"),
+        ("aws", "{region: us-east-1}", "us-east-1"),
+        ("aws", "{endpoint: 'https://minio.example.org', access_key: a, secret_key: b}", "us-east-1"),
+        ("azure", "{access_key: a, secret_key: b}", "us-east-1"),
+    ],
+)
+def test_backup_bucket_in_aws_defaults_to_the_region_of_the_cluster(
+    tmp_path: Path, provider: str, s3: str, region: str
+) -> None:
+    settings = (
+        f"provider: {provider}\ncloud: {{region: eu-central-1}}\nbackup: {{target: 's3://one', s3: {s3}}}"
+    )
+    location = backups.object_storage_location(load.load(write(tmp_path, settings)).settings.backup)
+    assert location is not None and location.region == region

@@ -83,9 +83,10 @@ def find_engine() -> engine_process.Command:
     from kubeforge.stages.provision.stacks import engine_process
 
     version = str(_cmd.sdk_version)  # type: ignore[attr-defined]  # not exported, and used by nobody else
-    pulumi_home = Path(os.environ.get("PULUMI_HOME") or Path.home() / ".pulumi")
+    # The installers use ~/.pulumi even if PULUMI_HOME is set.
+    homes = [Path(home) for home in (os.environ.get("PULUMI_HOME"), Path.home() / ".pulumi") if home]
     previous_error: Exception | None = None
-    for root in (None, pulumi_home / "versions" / version, pulumi_home):
+    for root in (None, *(path for home in homes for path in (home / "versions" / version, home))):
         if root is not None and not (root / "bin" / "pulumi").exists():
             continue
         try:

@@ -455,3 +455,23 @@ def test_gcp_large_cluster_gets_more_nat_addresses(monkeypatch: pytest.MonkeyPat
         "link:prod-nat-1",
         "link:prod-nat-2",
     ]
+
+
+def test_gcp_machines_that_cannot_migrate_stop_for_maintenance_and_restart() -> None:
+    stopping = ("g2-standard-4", "a2-highgpu-1g", "a3-ultragpu-8g", "a4x-highgpu-4g", "g4-standard-48")
+    stopping += ("ct6e-standard-4t", "h4d-standard-192", "c3-highcpu-192-metal", "z3-highmem-176")
+    migrating = ("e2-standard-2", "g1-small", "c4a-standard-2", "z3-highmem-88-standardlssd")
+    pools = [
+        cloud.NodePool(name=f"p{number}", count=1, size=size)
+        for number, size in enumerate((*stopping, *migrating))
+    ]
+    pools.append(cloud.NodePool(name="spot", count=1, size="g2-standard-8", spot=True))
+    machines = build_graph(pools=tuple(pools)).resources_of_kind("Instance").values()
+    by_size = {machine["machineType"]: machine for machine in machines}
+    for size in stopping:
+        assert by_size[size].get("scheduling") == {"onHostMaintenance": "TERMINATE", "automaticRestart": True}
+    assert [size for size in migrating if "scheduling" in by_size[size]] == []
+    assert by_size["g2-standard-8"]["scheduling"]["automaticRestart"] is False
+    assert "shieldedInstanceConfig" not in by_size["c3-highcpu-192-metal"]
+    for size in ("a3-ultragpu-8g", "ct6e-standard-4t", "c3-highcpu-192-metal"):
+        assert by_size[size]["bootDisk"]["initializeParams"]["type"] == "hyperdisk-balanced"

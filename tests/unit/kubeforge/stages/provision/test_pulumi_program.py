@@ -22,6 +22,7 @@ INVENTORIES = Path(__file__).parents[5] / "inventories"
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The installer's target directory. PATH has only basic shell programs."""
     monkeypatch.setenv("PULUMI_HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("HOME", str(tmp_path / "user"))
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
     return tmp_path
 
@@ -48,6 +49,22 @@ def test_pulumi_is_found_in_path_and_in_its_install_directory(
     put(home / "bin", f"v{raised.value.version}")
     monkeypatch.setenv("PATH", str(home / "bin"), prepend=":")
     assert automation.find_engine().command == "pulumi"
+
+
+def test_installed_pulumi_is_found_although_pulumi_home_is_elsewhere(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_installer(root: str, version: object) -> None:
+        put(Path(root, "bin"), f"v{version}")
+
+    monkeypatch.setattr(pulumi_automation.PulumiCommand, "_install_posix", run_installer)
+    automation.install_engine()
+    assert automation.find_engine().command.startswith(str(home / "user" / ".pulumi"))
+
+
+def test_pulumi_from_the_official_installer_is_found_although_pulumi_home_is_elsewhere(home: Path) -> None:
+    put(home / "user" / ".pulumi" / "bin", f"v{automation.MIN_ENGINE_VERSION}")
+    assert automation.find_engine().command == str(home / "user" / ".pulumi" / "bin" / "pulumi")
 
 
 def test_too_old_pulumi_is_reported_as_incompatible(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
