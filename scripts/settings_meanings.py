@@ -376,7 +376,7 @@ SECTIONS = (
                 "the inventory)."
             ),
             "backup.s3.endpoint": "The URL of S3-compatible storage such as MinIO or Ceph. Defaults to AWS.",
-            "backup.s3.region": "The bucket's region.",
+            "backup.s3.region": "The bucket's region. With `provider: aws`, it defaults to `cloud.region`.",
             "backup.s3.path_style": (
                 "Puts the bucket in the URL's path instead of the host name. Defaults to `true` with an "
                 "`endpoint` or a bucket name that has dots."
@@ -481,6 +481,10 @@ SECTIONS = (
                 "of all workers."
             ),
             "upgrade.drain": "When to drain a node before changing it.",
+            "upgrade.skip_checks": (
+                "The [health checks](operate.md#health-checks) that rollouts, the verification and `status` "
+                "leave out, because a deliberate setting breaks them."
+            ),
         },
         text="See [upgrades](upgrade.md).",
     ),

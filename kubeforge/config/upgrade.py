@@ -6,12 +6,28 @@ from typing import Annotated, Literal
 
 import msgspec
 
+CheckName = Literal[
+    "aggregated-apis",
+    "api-to-pod",
+    "apis",
+    "controllers",
+    "existing-tokens",
+    "kubelet-access",
+    "logs-and-exec",
+    "new-tokens",
+    "node-ports",
+    "pod-admission",
+    "pod-dns",
+    "scheduling",
+    "stored-data",
+]
+
 
 class UpgradeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How changes roll out to running nodes.
 
     `batch` is the number or percentage of nodes changed at a time. `drain` is when to drain them first:
-    `reboot`, `always` or `never`.
+    `reboot`, `always` or `never`. `skip_checks` names the health checks that a deliberate setting breaks.
     """
 
     batch: (
@@ -24,3 +40,4 @@ class UpgradeSettings(msgspec.Struct, frozen=True, kw_only=True):
         ]
     ) = "10%"
     drain: Literal["reboot", "always", "never"] = "reboot"
+    skip_checks: tuple[CheckName, ...] = ()

@@ -193,6 +193,8 @@ def _read_service_reports(
         if machine.name in reports:
             for component in adoption_status.unconverted_components(inventory, machine, progress):
                 reports[machine.name].services.pop(component, None)
+    for services in (machine_report.services for machine_report in reports.values()):
+        services |= {unit: service_health.with_essential_functions(services[unit]) for unit in services}
     return reports
 
 

@@ -1,24 +1,22 @@
 """Runs the checks of whether each service does its job, for rollouts and `status`.
 
-The checks are in the collection's `plugins/remote/service_checks.py`. They are sent with each request, so
-they do not depend on the release that a machine runs.
+`kubeforge.stages.verify.functions` sends the checks to the machines.
 """
 
 from __future__ import annotations
 
-import shlex
+import functools
 from collections.abc import Mapping, Sequence
 from concurrent import futures
 
 import msgspec
 
-from kubeforge import resources
 from kubeforge.config import bgp, network_plugins, node_storage
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.preflight import checks
+from kubeforge.stages.verify import functions
 from kubeforge.state import local as states
-from kubeforge.state.remote import machines
 
 PROGRAM = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote/service_checks.py"
 _MAX_CONNECTIONS = 64
@@ -31,13 +29,17 @@ _UNITS_OF_ROLE = {
 
 
 class Service(msgspec.Struct, frozen=True, kw_only=True):
-    """A service's health. With a `problem`, `log` is its last log line. `uptime` is in seconds."""
+    """A service's health. With a `problem`, `log` is its last log line. `uptime` is in seconds.
+
+    `functions` has the problem of each check of what users need, which is empty if it passes.
+    """
 
     running: bool = True
     problem: str = ""
     log: str = ""
     restarts: int = 0
     uptime: float = 0.0
+    functions: dict[str, str] = {}
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,13 +76,16 @@ def required_units(inventory: model.Inventory, machine: model.Machine) -> list[s
     return names
 
 
-def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Report:
+def read(
+    inventory: model.Inventory,
+    machine: model.Machine,
+    state: states.ClusterState,
+    request: functions.Request | None = None,
+) -> Report:
     """Check a machine's services over SSH."""
-    arguments = shlex.join([machine.address, *required_units(inventory, machine)])
-    script = resources.path(PROGRAM).read_text()
+    units = required_units(inventory, machine)
     try:
-        with ssh.connect(machine, state.known_hosts) as client:
-            output = machines.as_root(client, machine, f"/usr/bin/python3 -I - {arguments}", script)
+        output = functions.run_on_machine(inventory, machine, state, units, request or functions.Request())
         return msgspec.json.decode(output, type=Report)
     except ssh.Unreachable as error:
         return Report(error=error.cause)
@@ -89,13 +94,25 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
 
 
 def read_service_reports(
-    inventory: model.Inventory, names: Sequence[str], state: states.ClusterState
+    inventory: model.Inventory,
+    names: Sequence[str],
+    state: states.ClusterState,
+    request: functions.Request | None = None,
 ) -> dict[str, Report]:
     """Check the machines with these names in parallel."""
     selected_machines = [machine for machine in inventory.machines if machine.name in names]
     with futures.ThreadPoolExecutor(max_workers=_MAX_CONNECTIONS) as pool:
-        reports = pool.map(lambda machine: read(inventory, machine, state), selected_machines)
+        check = functools.partial(read, request=request) if request else read
+        reports = pool.map(lambda machine: check(inventory, machine, state), selected_machines)
         return {machine.name: report for machine, report in zip(selected_machines, reports, strict=True)}
+
+
+def with_essential_functions(service: Service) -> Service:
+    """Return the service with a `problem` if it fails at something that every cluster needs."""
+    for name, problem in service.functions.items():
+        if problem and functions.FUNCTIONS[functions.name_of(name)].is_essential:
+            return msgspec.structs.replace(service, problem=functions.describe_failure(name, problem))
+    return service
 
 
 def max_slowdown(reports: Mapping[str, Report]) -> float:

@@ -32,7 +32,7 @@ def canary_pod(settings: schema.ClusterSettings, node: str, seconds: float) -> O
         "imagePullPolicy": "IfNotPresent",
         "command": ["sh", "-c", busybox_script]
         if settings.images.test
-        else ["nettool", "probe", f"dns={family}{name}"],
+        else ["nettool", "probe", f"dns={family}{name}", f"search={family}kubernetes.default"],
         "terminationMessagePolicy": "FallbackToLogsOnError",
     }
     return {

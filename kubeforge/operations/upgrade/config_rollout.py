@@ -8,14 +8,16 @@ files back, and the rest is untouched.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
+from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import rollout, unfinished, waves
+from kubeforge.operations.upgrade import draining, rollout, unfinished, waves
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import records, role_inputs, selection
 from kubeforge.stages.converge import stage as converge
@@ -24,6 +26,8 @@ from kubeforge.state import local as states
 
 REVERT = "playbooks/revert.yml"
 _API_PORT = 6443
+DRAIN = "drain"
+"""Stands among the units that a machine holds back if its pods have to be evicted first."""
 
 
 def run(
@@ -128,6 +132,13 @@ class _Rollout:
     def _roll_out_waves(
         self, selected_work: selection.Selection, units: dict[str, set[str]], variables: dict[str, object]
     ) -> None:
+        nodes_to_drain = [name for name in units if DRAIN in units[name]]
+        if nodes_to_drain and self._inventory.settings.upgrade.drain == "never":
+            raise errors.ConvergeError(
+                f"pods on {', '.join(nodes_to_drain)} have exclusive CPUs or pinned memory, so the new "
+                "CPU or memory manager settings need a drain, but `upgrade.drain` is never",
+                hint="remove that setting, or stop those pods and run the command again",
+            )
         rollout.run(
             self._state,
             plan_waves(self._inventory, units, self._setting_switch),
@@ -143,11 +154,31 @@ class _Rollout:
                 REVERT, f"revert-{wave.machines[0]}", variables, "--limit", ",".join(wave.machines)
             ),
             restarts_kubelet={name for name in units if "kubelet" in units[name]},
-            checks=rollout.Checks(inventory=self._inventory, changed=units, runs_canary=True),
+            checks=rollout.Checks(
+                inventory=self._inventory,
+                changed={name: units[name] - {DRAIN} for name in units},
+                runs_canary=True,
+                runs_probes=True,
+            ),
+            prepare=lambda wave: self._drained([name for name in wave.machines if name in nodes_to_drain]),
         )
         self.run_playbook(
             converge.SITE_PLAYBOOK, "wait", {}, "--tags", "wait", "--limit", ",".join(selected_work.machines)
         )
+
+    @contextlib.contextmanager
+    def _drained(self, names: Collection[str]) -> Iterator[None]:
+        """Drain nodes for the block. A failed wave is reverted, so its nodes are uncordoned too."""
+        if not names:
+            yield
+            return
+        try:
+            with draining.drain_nodes_during_block(self._inventory, self._state, names, self._progress):
+                yield
+        except (errors.ConvergeError, errors.VerifyError):
+            with contextlib.suppress(errors.VerifyError):  # the next run uncordons them
+                draining.uncordon_drained_nodes(self._state)
+            raise
 
 
 def _read_deferred_units(deferred_dir: Path) -> dict[str, set[str]]:

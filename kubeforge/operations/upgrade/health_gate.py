@@ -7,11 +7,14 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from kubeforge.operations import service_health
+from kubeforge.stages.verify import functions
 
 MAX_CRASHES = 2
 """One exit can be chance, such as a lost Lease."""
 STABLE_SECONDS = 30.0
 """Seconds that a service has to stay up after that many exits."""
+_LASTING_PROBLEMS = ("rejected with 401", "selects none of", "is turned off")
+"""Failures that follow from the configuration alone, so that waiting would only prolong the outage."""
 
 
 class Health(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,6 +83,32 @@ def node_findings(touched: Collection[str], before: Health, now: Health) -> Iter
             "see: kubectl get pods -A --field-selector status.phase=Failed",
             is_final=True,
         )
+
+
+def function_findings(
+    before: Mapping[str, service_health.Report], now: Mapping[str, service_health.Report]
+) -> Iterator[Finding]:
+    """Yield what worked for users before a wave and no longer does, once for each function of a service."""
+    for machine, report in now.items():
+        if report.error and not before[machine].error:
+            yield Finding(f"the services of {machine} cannot be checked: {report.error}", "check the machine")
+        for unit, service in report.services.items():
+            previous_results = before[machine].services.get(unit, service_health.Service()).functions
+            problems = {
+                functions.name_of(name): problem
+                for name, problem in reversed(service.functions.items())
+                if problem and previous_results.get(name) == ""
+            }
+            for name, problem in reversed(problems.items()):
+                yield Finding(
+                    service_health.describe_failure(
+                        machine,
+                        unit,
+                        service_health.Service(problem=functions.describe_failure(name, problem)),
+                    ),
+                    f"see: {service_health.log_command(machine, unit)}; {functions.hint(name)}",
+                    is_final=any(text in problem for text in _LASTING_PROBLEMS),
+                )
 
 
 def service_findings(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -15,9 +16,10 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations import service_health
-from kubeforge.operations.upgrade import canary, health_gate, unfinished
+from kubeforge.operations.upgrade import canary, function_gate, health_gate, unfinished
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.verify import functions
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
@@ -29,7 +31,7 @@ POLL = 0.5
 OBSERVE_SECONDS = 10.0
 WATCH_KUBELET = 20.0
 """Seconds for which the first machine is watched. A kubelet checks for pressure and reports every 10 s."""
-_POD_CRITICAL_UNITS = frozenset({"containerd", "kubelet", "kube-network", "kube-proxy"})
+_POD_CRITICAL_UNITS = frozenset({"cluster-dns", "containerd", "kubelet", "kube-network", "kube-proxy"})
 _NON_NODE_FAILURE_REASONS = ("DeadlineExceeded", "Terminated", "NodeShutdown", "Preempting")
 """Reasons of failed pods that say nothing about the kubelet's configuration."""
 
@@ -38,13 +40,15 @@ class Checks(msgspec.Struct, frozen=True, kw_only=True):
     """How a rollout checks machines, in addition to their Node objects.
 
     `changed` has the units that change, by machine. The first wave of each kind that changes a unit is
-    watched, and with `runs_canary` it has to run a pod. A rollout that is not `strict` waits only briefly
-    for services, and continues without them. `command` continues an unfinished rollout.
+    watched, and with `runs_canary` it has to run a pod. With `runs_probes`, test objects show whether it
+    still works for users. A rollout that is not `strict` waits only briefly for services, and continues
+    without them. `command` continues an unfinished rollout.
     """
 
     inventory: model.Inventory
     changed: Mapping[str, Collection[str]] = {}
     runs_canary: bool = False
+    runs_probes: bool = False
     strict: bool = True
     command: str = "kubeforge up"
 
@@ -59,11 +63,12 @@ def run(
     revert: Change | None = None,
     restarts_kubelet: Collection[str] = (),
     checks: Checks | None = None,
+    prepare: Callable[[Wave], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
 ) -> None:
     """Call `change` for each wave in turn, and `revert` for a wave that fails.
 
     `description` names the operation in errors. Nodes in `restarts_kubelet` must report again, because a
-    silent node stays Ready for a while.
+    silent node stays Ready for a while. The context `prepare` surrounds a wave, its checks and its revert.
 
     Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
@@ -83,22 +88,25 @@ def run(
             (wave.kind, unit) for name in wave.machines for unit in changed_by_machine.get(name, ())
         } - tested_units
         tested_units |= untested_units
-        gate = _HealthGate(state, wave, checks, {unit for _, unit in untested_units}, progress)
-        known_problems |= gate.full_datastore_problems()
+        new_units = {unit for _, unit in untested_units}
         try:
-            change(wave)
-            gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
+            with (
+                prepare(wave),
+                contextlib.closing(_HealthGate(state, wave, checks, new_units, progress)) as gate,
+            ):
+                known_problems |= gate.full_datastore_problems()
+                try:
+                    change(wave)
+                    gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
+                except (errors.ConvergeError, errors.VerifyError) as error:
+                    if revert is not None:
+                        is_restored, error.hint = _revert_wave(revert, wave, error)
+                        if is_restored and not completed_names:
+                            unfinished.clear_unfinished_rollout(state)
+                    raise
         except (errors.ConvergeError, errors.VerifyError) as error:
-            if revert is not None:
-                is_restored, error.hint = _revert_wave(revert, wave, error)
-                if is_restored and not completed_names:
-                    unfinished.clear_unfinished_rollout(state)
-            error.hint = "; ".join(
-                filter(
-                    None,
-                    (error.hint, _describe_stopped_rollout(description, completed_names, remaining_names)),
-                )
-            )
+            summary = _describe_stopped_rollout(description, completed_names, remaining_names)
+            error.hint = "; ".join(filter(None, (error.hint, summary)))
             raise
     unfinished.clear_unfinished_rollout(state)
 
@@ -128,14 +136,26 @@ class _HealthGate:
         self._services_before_wave = self._read_services()
         self._slowdown = service_health.max_slowdown(self._services_before_wave)
         node = self._machine_names[0]
+        ready_nodes = self._health_before_wave.heartbeats.keys() - self._health_before_wave.not_ready.keys()
+        self._function_gate: function_gate.FunctionGate | None = None
+        if checks and checks.runs_probes and new_units and not self._health_before_wave.silent:
+            self._function_gate = function_gate.FunctionGate(
+                checks.inventory, state, node, new_units, progress, self._slowdown
+            )
+            self._function_gate.record(ready_nodes)
         # A node may be unable to run the pod for other reasons, such as being full.
         self._runs_canary = bool(
             checks
             and checks.runs_canary
             and new_units & _POD_CRITICAL_UNITS
-            and node in self._health_before_wave.heartbeats.keys() - self._health_before_wave.not_ready.keys()
+            and "pod-dns" not in checks.inventory.settings.upgrade.skip_checks
+            and node in ready_nodes
             and not canary.check_node_with_canary(checks.inventory.settings, state, node, self._slowdown)
         )
+
+    def close(self) -> None:
+        if self._function_gate:
+            self._function_gate.close()
 
     def full_datastore_problems(self) -> set[tuple[str, str]]:
         """Return the problems of a full etcd, which come and go until all members have a larger quota."""
@@ -169,14 +189,15 @@ class _HealthGate:
             elapsed = time.monotonic() - start_time
             findings = self._node_findings(at_start, stale_heartbeats)
             if not findings and elapsed >= self._observe_seconds:
-                findings = list(
-                    health_gate.service_findings(
-                        self._services_before_wave, self._read_services(), known_problems
-                    )
+                before, now = self._services_before_wave, self._read_services()
+                findings = list(health_gate.service_findings(before, now, known_problems)) or list(
+                    health_gate.function_findings(before, now)
                 )
-                if findings and not self._is_strict and elapsed > WATCH_KUBELET:
+                if findings and not self._is_strict and (findings[0].is_final or elapsed > WATCH_KUBELET):
                     self._progress(self._machine_names[0], f"continuing although {findings[0].message}")
                     return
+                if self._function_gate and not findings:
+                    findings = self._function_gate.findings()
                 findings = findings or self._canary_findings()
                 if not findings:
                     return
@@ -218,7 +239,8 @@ class _HealthGate:
         node, settings = self._machine_names[0], self._rollout_checks.inventory.settings
         problem = canary.check_node_with_canary(settings, self._state, node, self._slowdown)
         message = f"a test pod no longer works on {node}: {problem}"
-        return [health_gate.Finding(message, f"see: kubeforge logs -m {node}")] if problem else []
+        hint = f"see: kubeforge logs -m {node}; {functions.hint('pod-dns')}"
+        return [health_gate.Finding(message, hint)] if problem else []
 
 
 def _revert_wave(revert_change: Change, wave: Wave, cause: errors.KubeforgeError) -> tuple[bool, str]:

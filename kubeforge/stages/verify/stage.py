@@ -1,5 +1,6 @@
 """The stage that waits for Ready nodes, then tests DNS and cross-node Service traffic from a pod.
 
+`machine_paths` tests the paths that start on machines at the same time.
 The test objects are in their own namespace, which is always removed.
 """
 
@@ -22,7 +23,8 @@ from kubeforge.config import families
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.verify import external_cni
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.verify import csi_driver, external_cni, machine_paths
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -106,10 +108,13 @@ async def _verify_cluster(
 ) -> Result:
     async with admin_client.client(state) as api:
         nodes = await _wait_for_ready_nodes(api, inventory, progress)
-        await _wait_for_reachable_kubelets(api, nodes)
+        if "kubelet-access" not in inventory.settings.upgrade.skip_checks:
+            await _wait_for_reachable_kubelets(api, nodes)
+        await machine_paths.delete_rollout_namespaces(api)
         if pending_nodes := [node.name for node in nodes if not node.ready]:
             return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending_nodes),))
-        checks = await _run_network_probe(api, inventory, progress)
+        checks = await _run_network_probe(api, inventory, state, progress)
+        checks += await csi_driver.wait_until_ready(api, inventory, progress, pod_failure_reason)
     return Result(nodes=nodes, checks=checks)
 
 
@@ -224,20 +229,31 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
             await asyncio.sleep(limit.poll_interval)
 
 
-async def _run_network_probe(
-    api: rest.Client, inventory: model.Inventory, progress: Progress
-) -> tuple[str, ...]:
+def probe_nodes(inventory: model.Inventory) -> tuple[str, str, str]:
+    """Return the nodes of the client, of its server, and of the pod that the API servers have to reach.
+
+    Each path crosses nodes if there are two. With one worker, that takes a server on the control plane.
+    """
     nodes = [machine.name for machine in (inventory.workers or inventory.control_plane)]
+    server_node = nodes[-1] if nodes[1:] else inventory.control_plane[-1].name
+    return nodes[0], server_node, nodes[-1]
+
+
+async def _run_network_probe(
+    api: rest.Client, inventory: model.Inventory, state: states.ClusterState, progress: Progress
+) -> tuple[str, ...]:
+    client_node, server_node, target_node = probe_nodes(inventory)
     values = manifests.template_values(inventory, b"", "", "")
     values |= {
         "namespace": NAMESPACE,
-        "server_node": nodes[-1],
-        "client_node": nodes[0],
+        "server_node": server_node,
+        "client_node": client_node,
+        "target_node": target_node,
         "server_address": "",
         "server_second": "",
     }
     directory = resources.path("templates/verify")
-    namespace, service, server, client = manifests.render(directory, values)
+    namespace, service, *servers, client = manifests.render(directory, values)
     try:
         await _delete_namespace(api)
         for obj in (namespace, service):
@@ -247,14 +263,21 @@ async def _run_network_probe(
         values["server_address"] = families.bracket_ipv6(addresses[0])
         values["server_second"] = families.bracket_ipv6(addresses[1]) if len(addresses) > 1 else ""
         client = manifests.render(directory, values)[-1]
-        progress(nodes[-1], "starting a server pod")
-        progress(nodes[0], "starting a client pod")
-        for pod in (server, client):
+        probe = await machine_paths.create_service(api, NAMESPACE, (servers[-1]["metadata"]["name"],))
+        progress(server_node, "starting a server pod")
+        progress(client_node, "starting a client pod")
+        for pod in (*servers, client):
             await api.create(api_resources.PODS, pod, NAMESPACE)
-        text = await _wait_for_client_output(
-            api, nodes[0], external_cni.connectivity_hint(inventory.settings)
-        )
-        return _parse_passed_checks(text)
+        hint = external_cni.connectivity_hint(inventory.settings)
+        connected_inventory = provisioning.with_connections(inventory, state)
+        output = asyncio.create_task(_wait_for_client_output(api, client_node, hint))
+        paths = asyncio.create_task(machine_paths.check(connected_inventory, state, probe, output))
+        try:
+            # The client's failure comes first, because it explains the others.
+            return (*_parse_passed_checks(await output), *await paths)
+        finally:
+            paths.cancel()
+            await asyncio.gather(paths, return_exceptions=True)
     finally:
         with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
             await _delete_namespace(api, wait=False)
@@ -399,7 +422,7 @@ async def _pod_problems(api: rest.Client, pods: dict[str, Object]) -> list[str]:
     lines = []
     for name, pod in sorted(pods.items()):
         status = pod.get("status") or {}
-        if status.get("phase") == "Running" and name == "server" and not pod_failure_reason(pod):
+        if status.get("phase") == "Running" and name != "client" and not pod_failure_reason(pod):
             continue
         node = (pod.get("spec") or {}).get("nodeName") or "no node"
         messages = [

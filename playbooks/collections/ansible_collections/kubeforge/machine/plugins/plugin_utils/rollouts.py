@@ -3,7 +3,7 @@
 The variable `kubeforge_rollout` selects the `step`; without it, changes are applied directly.
 
 * `hold`: all machines at once. A change to a service that works is not made, but appended to the file `held`
-  on the admin host, as a line with the machine and the unit.
+  on the admin host, as a line with the machine and the unit. A line with `drain` asks for that first.
 * `apply`: one wave of machines. Changes are recorded in an undo log, and validated before a restart.
 """
 
@@ -24,4 +24,6 @@ class RolloutAction(RemoteAction):
         if rollout and result.get("held"):
             with open(rollout["held"], "a", encoding="utf-8") as file:
                 file.write(f"{variables['inventory_hostname']} {result['held']}\n")
+                if result.get("drain"):
+                    file.write(f"{variables['inventory_hostname']} drain\n")
         return result

@@ -11,7 +11,13 @@ import shutil
 import stat
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, health, managed_files, undo
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    atomic_write,
+    health,
+    kubelet_state,
+    managed_files,
+    undo,
+)
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 UNIT_FILE = re.compile(r"/systemd/system/([^/]+)\.service(\.d/[^/]+)?$")
@@ -117,13 +123,21 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Apply the files; a rollout holds back those of a service that works, or records how to undo them."""
     units = [match[1] for entry in params["files"] if (match := UNIT_FILE.search(entry["dest"]))]
     rollout = params.get("rollout")
+    state_files = kubelet_state.outdated_files(params["files"])
+    needs_drain = kubelet_state.has_assignments(state_files)
     if check or not rollout or not units or not health.is_service(units[0]):
-        return apply_file_changes(params, Changes(check=check))
+        changes = Changes(check=check)
+        changes.attributes += kubelet_state.describe_removal(state_files)
+        if not (check or needs_drain):
+            kubelet_state.remove(state_files)
+        return apply_file_changes(params, changes)
     if rollout["step"] == "apply":
         with undo.rollout_lock():
+            kubelet_state.record(state_files)
             return apply_file_changes(params, Changes(check=False, undoable=True))
     if apply_file_changes(params, Changes(check=True))["changed"] and health.is_working(units[0], rollout):
-        return {"changed": False, "written": [], "attributes": [], "held": units[0]}
+        return {"changed": False, "written": [], "attributes": [], "held": units[0], "drain": needs_drain}
+    kubelet_state.remove(state_files)  # the kubelet is down, so it cannot drain its node
     return apply_file_changes(params, Changes(check=False))
 
 

@@ -14,6 +14,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     etcdctl,
     eviction,
+    function_checks,
     service_checks,
     systemd,
     undo,
@@ -117,6 +118,26 @@ def wait_for_etcd_writes() -> None:
     while (problem := service_checks.etcd_write_problem()) and "space exceeded" not in problem:
         if time.monotonic() > deadline:
             raise Failure(f"etcd does not work with its new configuration: {problem}")
+        time.sleep(POLL)
+
+
+def can_read_secrets(rollout: dict[str, Any]) -> bool:
+    return not function_checks.stored_data_problem(rollout["address"], rollout["api_port"])
+
+
+def wait_for_readable_secrets(rollout: dict[str, Any]) -> None:
+    """Wait until the restarted API server reads all Secrets, while its previous keys can still be restored.
+
+    Raises: Failure.
+    """
+    deadline = time.monotonic() + ELECTION
+    while problem := function_checks.stored_data_problem(rollout["address"], rollout["api_port"]):
+        if time.monotonic() > deadline:
+            raise Failure(
+                f"kube-apiserver cannot read the stored Secrets with its new configuration: {problem}\n"
+                "Keep every key that has encrypted a Secret. To stop encrypting, set "
+                "`encryption_at_rest: none`. To give up these Secrets, delete them first."
+            )
         time.sleep(POLL)
 
 

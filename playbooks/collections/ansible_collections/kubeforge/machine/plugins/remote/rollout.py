@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import etcdctl, health, systemd, undo
+from ansible_collections.kubeforge.machine.plugins.remote import etcdctl, health, kubelet_state, systemd, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
@@ -15,6 +15,8 @@ def revert(rollout: dict[str, Any] | None) -> bool:
     if paths:
         systemd.systemctl("daemon-reload")
     for name, action in units.items():
+        if name == "kubelet":
+            kubelet_state.remove_recorded_files()
         systemd.systemctl("reset-failed", name)
         verb = "reload-or-restart" if action == "reload" else "restart"
         if error := systemd.systemctl(verb, "--no-block", name):

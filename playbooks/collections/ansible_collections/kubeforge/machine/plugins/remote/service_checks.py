@@ -1,7 +1,7 @@
 """Checks that each service on this machine does its job. Rollouts and `kubeforge status` share these checks.
 
 They use only what every release and upstream's binaries serve, and they change nothing. The admin host also
-runs this file by itself (`kubeforge.operations.service_health`), so it imports no other program.
+sends this file with `function_checks.py` (`kubeforge.stages.verify.functions`), so it imports no others.
 """
 
 from __future__ import annotations
@@ -71,6 +71,9 @@ class Service(NamedTuple):
         return values[-1] if values else default
 
 
+FunctionChecks = Callable[[Service], dict[str, str]]
+
+
 class Response(NamedTuple):
     status: int
     text: str
@@ -95,7 +98,7 @@ def slowdown_factor(startup_seconds: float) -> float:
     return min(MAX_SLOWDOWN, max(1.0, startup_seconds / ORDINARY_STARTUP))
 
 
-def _client_context(credentials: bytes = b"") -> ssl.SSLContext:
+def client_context(credentials: bytes = b"") -> ssl.SSLContext:
     """Return TLS settings for this machine's own ports, whose certificates may come from any CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -106,7 +109,7 @@ def _client_context(credentials: bytes = b"") -> ssl.SSLContext:
     return context
 
 
-def _http_get(
+def http_get(
     host: str, port: int, path: str, timeout: float, context: ssl.SSLContext | None = None
 ) -> Response:
     host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(host.strip("[]"), host.strip("[]"))
@@ -129,7 +132,7 @@ def _require_healthy_endpoint(
     host: str, port: int, path: str, timeout: float, context: ssl.SSLContext | None = None
 ) -> None:
     """Check a health endpoint. Port 0 turns it off, and a server may reject anonymous requests."""
-    if port and (response := _http_get(host, port, path, timeout, context)).status not in (200, 401, 403):
+    if port and (response := http_get(host, port, path, timeout, context)).status not in (200, 401, 403):
         raise Problem(f"{path} returns {response.summary()}")
 
 
@@ -141,7 +144,7 @@ def _read_files(*paths: str) -> bytes:
     return content
 
 
-def _read_yaml_scalar(path: str, key: str, default: str = "") -> str:
+def read_yaml_scalar(path: str, key: str, default: str = "") -> str:
     """Return a scalar from a YAML file that KubeForge has written. Machines have no YAML library."""
     match = re.search(rf"^\s*{key}: *['\"]?([^'\"\s]+)", _read_files(path).decode(), re.MULTILINE)
     return match[1] if match else default
@@ -186,14 +189,14 @@ def _check_etcd(service: Service) -> None:
 def _check_api_server(service: Service) -> None:
     host, port = service.address, int(service.flag("secure-port", "6443"), 0)
     client = f"{KUBERNETES}/pki/apiserver-kubelet-client"
-    context = _client_context(_read_files(f"{client}.crt", f"{client}.key"))
+    context = client_context(_read_files(f"{client}.crt", f"{client}.key"))
     _require_healthy_endpoint(host, port, "/readyz", service.timeout, context)
     for api in _REQUIRED_APIS:
-        if (response := _http_get(host, port, f"/apis/{api}", service.timeout, context)).status == 404:
+        if (response := http_get(host, port, f"/apis/{api}", service.timeout, context)).status == 404:
             raise Problem(f"it does not serve {api}, which the cluster needs")
     with suppress(FileNotFoundError):  # the kubelet has not joined yet
-        kubelet = _client_context(_read_files(f"{KUBELET}/pki/kubelet-client-current.pem"))
-        response = _http_get(host, port, "/api/v1/services?limit=1", service.timeout, kubelet)
+        kubelet = client_context(_read_files(f"{KUBELET}/pki/kubelet-client-current.pem"))
+        response = http_get(host, port, "/api/v1/services?limit=1", service.timeout, kubelet)
         if response.status in (401, 403):
             raise Problem(f"it rejects the requests of this machine's kubelet with {response.summary()}")
 
@@ -201,7 +204,7 @@ def _check_api_server(service: Service) -> None:
 def _leader_elected_service_check(kubeconfig: str, port: int) -> Callable[[Service], None]:
     def check(service: Service) -> None:
         host, secure_port = service.flag("bind-address"), int(service.flag("secure-port", str(port)), 0)
-        _require_healthy_endpoint(host, secure_port, "/healthz", service.timeout, _client_context())
+        _require_healthy_endpoint(host, secure_port, "/healthz", service.timeout, client_context())
         if service.flag("leader-elect", "true").lower() not in ("false", "f", "0"):
             _check_lease_access(service, service.flag("kubeconfig", f"{KUBERNETES}/{kubeconfig}"))
 
@@ -213,16 +216,16 @@ def _check_lease_access(service: Service, kubeconfig: str) -> None:
     namespace = service.flag("leader-elect-resource-namespace", "kube-system")
     name = service.flag("leader-elect-resource-name", service.name)
     keys = ("client-certificate-data", "client-key-data", "certificate-authority-data")
-    certificate, key, ca = (base64.b64decode(_read_yaml_scalar(kubeconfig, field)) for field in keys)
+    certificate, key, ca = (base64.b64decode(read_yaml_scalar(kubeconfig, field)) for field in keys)
     if not (certificate and key and ca):
         return  # a custom kubeconfig with other credentials
-    context = _client_context(certificate + b"\n" + key)
+    context = client_context(certificate + b"\n" + key)
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=ca.decode())
-    server = urllib.parse.urlsplit(service.flag("master") or _read_yaml_scalar(kubeconfig, "server"))
+    server = urllib.parse.urlsplit(service.flag("master") or read_yaml_scalar(kubeconfig, "server"))
     path = urllib.parse.quote(f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}")
     try:
-        response = _http_get(server.hostname or "", server.port or 443, path, service.timeout, context)
+        response = http_get(server.hostname or "", server.port or 443, path, service.timeout, context)
     except Problem as problem:
         raise Problem(f"it cannot reach the API: {problem}") from problem
     if response.status != 200:
@@ -241,7 +244,7 @@ def _check_lease_access(service: Service, kubeconfig: str) -> None:
 def _kube_proxy_bind_address(service: Service, flag: str, field: str, default: str) -> tuple[str, int]:
     address = service.flag(flag, default)
     if service.flag("config"):
-        address = _read_yaml_scalar(service.flag("config"), field, address)
+        address = read_yaml_scalar(service.flag("config"), field, address)
     host, _, port = address.rpartition(":")
     return host, int(port)
 
@@ -251,16 +254,16 @@ def _check_kube_proxy(service: Service) -> None:
         service, "healthz-bind-address", "healthzBindAddress", "0.0.0.0:10256"
     )
     # Unlike /healthz, /livez passes on a node that is being removed. The first release lacks it.
-    response = _http_get(host, port, "/livez", service.timeout)
+    response = http_get(host, port, "/livez", service.timeout)
     if response.status == 404:
-        response = _http_get(host, port, "/healthz", service.timeout)
+        response = http_get(host, port, "/healthz", service.timeout)
     # Health checks also pass with the rules of an earlier process. Only this metric tells the difference.
     address = _kube_proxy_bind_address(
         service, "metrics-bind-address", "metricsBindAddress", "127.0.0.1:10249"
     )
     metrics = ""
     with suppress(Problem):  # they can be turned off
-        metrics = _http_get(*address, "/metrics", service.timeout).text
+        metrics = http_get(*address, "/metrics", service.timeout).text
     has_synced = _LAST_SYNC not in metrics or re.search(rf"^{_LAST_SYNC}\S* [1-9]", metrics, re.MULTILINE)
     if not has_synced or re.search(r'^\{\s*"lastUpdated": ?"(0001|1970)-', response.text):
         raise Problem("it has not programmed any Services since it started")
@@ -283,7 +286,7 @@ def _build_healthz_check(default_port: int, path: str = "/healthz") -> Callable[
 
 def _check_cluster_dns(service: Service) -> None:
     _build_healthz_check(10262)(service)
-    cluster_domain = _read_yaml_scalar(f"{KUBELET}/config.yaml", "clusterDomain", "cluster.local")
+    cluster_domain = read_yaml_scalar(f"{KUBELET}/config.yaml", "clusterDomain", "cluster.local")
     name = f"kubernetes.default.svc.{cluster_domain}"
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.rstrip(".").split("."))
     query = struct.pack("!6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
@@ -308,12 +311,12 @@ def _check_cluster_dns(service: Service) -> None:
 def _check_metrics_server(service: Service) -> None:
     path = "/readyz" if service.uptime > FIRST_SCRAPE * service.slowdown else "/healthz"
     host, port = service.flag("bind-address"), int(service.flag("secure-port", "4443"), 0)
-    _require_healthy_endpoint(host, port, path, service.timeout, _client_context())
+    _require_healthy_endpoint(host, port, path, service.timeout, client_context())
 
 
 def _check_metrics_relay(service: Service) -> None:
     host, port = service.flag("bind-address"), int(service.flag("secure-port", "10269"), 0)
-    _require_healthy_endpoint(host, port, "/healthz", service.timeout, _client_context())
+    _require_healthy_endpoint(host, port, "/healthz", service.timeout, client_context())
 
 
 def _check_haproxy(service: Service) -> None:
@@ -363,7 +366,14 @@ def _command_output(*command: str) -> str:
     return subprocess.run(command, capture_output=True, errors="replace", check=False, timeout=60).stdout
 
 
-def _inspect_unit(name: str, properties: dict[str, str], address: str, slowdown: float) -> dict[str, Any]:
+def _inspect_unit(
+    name: str,
+    properties: dict[str, str],
+    address: str,
+    slowdown: float,
+    check_functions: FunctionChecks | None,
+    functions_only: bool,
+) -> dict[str, Any]:
     uptime = time.monotonic() - int(properties.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
     arguments: list[str] = []
     if properties.get("ActiveState") in ("active", "reloading"):
@@ -372,7 +382,13 @@ def _inspect_unit(name: str, properties: dict[str, str], address: str, slowdown:
                 _read_files(f"/proc/{properties['MainPID']}/cmdline").decode(errors="replace").split("\0")
             )
     service = Service(name, arguments, address, uptime, slowdown)
-    problem = problem_of(service) if arguments else "it is not running"
+    problem = "it is not running" if not arguments else "" if functions_only else problem_of(service)
+    functions: dict[str, str] = {}
+    if check_functions and not problem:
+        try:
+            functions = check_functions(service)
+        except (OSError, ValueError) as error:
+            problem = f"its health check fails: {error}"
     log = (
         _command_output("journalctl", "-q", "-ocat", "-n1", f"_SYSTEMD_UNIT={name}.service")
         if problem
@@ -382,6 +398,7 @@ def _inspect_unit(name: str, properties: dict[str, str], address: str, slowdown:
     return {
         "running": bool(arguments),
         "problem": problem,
+        "functions": functions,
         "log": log.strip()[:300],
         "restarts": restarts,
         "uptime": uptime,
@@ -395,8 +412,15 @@ def _has_unfinished_rollout() -> bool:
     return False
 
 
-def check_installed_units(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
-    """Check the units that are installed on this machine."""
+def check_installed_units(
+    address: str,
+    names: list[str],
+    slowdown: float,
+    check_functions: FunctionChecks | None = None,
+    *,
+    functions_only: bool = False,
+) -> dict[str, Any]:
+    """Check the units that are installed on this machine, and the functions of those that pass."""
     property_names = "LoadState,ActiveState,MainPID,NRestarts,ActiveEnterTimestampMonotonic"
     blocks = _command_output("systemctl", "show", f"--property={property_names}", *names).split("\n\n")
     with futures.ThreadPoolExecutor(len(names)) as pool:
@@ -404,7 +428,9 @@ def check_installed_units(address: str, names: list[str], slowdown: float) -> di
         for name, block in zip(names, blocks, strict=False):
             properties = dict(line.partition("=")[::2] for line in block.splitlines())
             if properties.get("LoadState") == "loaded":
-                future_by_unit[name] = pool.submit(_inspect_unit, name, properties, address, slowdown)
+                future_by_unit[name] = pool.submit(
+                    _inspect_unit, name, properties, address, slowdown, check_functions, functions_only
+                )
     services = {name: future.result() for name, future in future_by_unit.items()}
     disk = etcd_disk_problem() if "etcd" in services else ""
     return {

@@ -11,6 +11,7 @@ from typing import Any
 from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     health,
+    kubelet_state,
     service_checks,
     systemd,
     undo,
@@ -141,12 +142,17 @@ def restart_in_rollout(params: dict[str, Any], actions: list[str], found: dict[s
     if params["guard"] and found.get("ActiveState") == "active":
         wait_for_guard(params)
     accepted_writes = name == "etcd" and not service_checks.etcd_write_problem()
+    read_secrets = name == "kube-apiserver" and health.can_read_secrets(params["rollout"])
     undo.record_unit(name, actions[-1])
+    if name == "kubelet":
+        kubelet_state.remove_recorded_files()
     apply_unit_actions(params | {"rolling": False}, actions, found)
     if name in health.PROBED:
         health.wait_until_healthy([name], params["rollout"])
         if accepted_writes:
             health.wait_for_etcd_writes()
+        if read_secrets:
+            health.wait_for_readable_secrets(params["rollout"])
         # A healthy member is not restarted again for another service's failure, and an API server may have
         # written Secrets that its previous keys cannot read.
         if name == "etcd" or changes_encryption():

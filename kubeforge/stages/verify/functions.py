@@ -1,0 +1,147 @@
+"""What users need of a cluster, and how to check it on a machine.
+
+The checks are in the collection's `plugins/remote/`. They are sent with each request, so they do not depend
+on the release that a machine runs. They run there because the admin host may reach only a load balancer.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from kubeforge import resources
+from kubeforge.inventory import model
+from kubeforge.ssh import client as ssh
+from kubeforge.state import local as states
+from kubeforge.state.remote import machines
+
+_PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
+_DIRECTORY = f"playbooks/collections/{_PACKAGE.replace('.', '/')}"
+_LOADER = """\
+import json, sys, types
+package_name, sources, arguments = json.loads({!r})
+package = sys.modules[package_name] = types.ModuleType(package_name)
+for name, source in sources.items():
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(source, name, "exec"), vars(module))
+    setattr(package, name, module)
+package.function_checks.main(*arguments)
+"""
+
+
+class Function(NamedTuple):
+    """Something that users need. `status` reports it if it `is_essential`; others may be off on purpose."""
+
+    description: str
+    advice: str = ""
+    is_essential: bool = False
+
+
+FUNCTIONS = {
+    "stored-data": Function(
+        "stored Secrets and ConfigMaps can be read",
+        "keep every key that has encrypted something; to stop encrypting, set `encryption_at_rest: none`",
+        is_essential=True,
+    ),
+    "existing-tokens": Function(
+        "service account tokens from before the change are accepted",
+        "running pods use such tokens; add the new issuer, audience or key beside the old one "
+        '(`service-account-issuer: "NEW,OLD"`), and remove the old one after pods have renewed their tokens',
+    ),
+    "new-tokens": Function("new service account tokens are accepted", is_essential=True),
+    "kubelet-access": Function("the API server reaches the kubelet", is_essential=True),
+    "logs-and-exec": Function("logs and exec work"),
+    "api-to-pod": Function(
+        "each API server reaches a pod, as webhook calls do",
+        "control-plane machines must reach the pod network and cluster IPs",
+    ),
+    "pod-admission": Function("new pods are admitted"),
+    "aggregated-apis": Function("aggregated APIs respond"),
+    "apis": Function("the stable APIs are served"),
+    "node-ports": Function(
+        "a NodePort answers on the nodes' addresses",
+        "`nodePortAddresses` must include an address of each node, or 127.0.0.0/8 to serve none",
+        is_essential=True,
+    ),
+    "controllers": Function("the controllers do their work"),
+    "scheduling": Function("new pods are scheduled"),
+    "pod-dns": Function("a new pod resolves names in the cluster"),
+}
+"""By the names that `upgrade.skip_checks` accepts."""
+
+
+class Probe(msgspec.Struct, frozen=True, kw_only=True):
+    """Test pods that serve HTTP on `pod_port`, and a Service for one of them. `node_port` may be 0 for none.
+
+    `pod_spec` is for a dry run. It also turns on the checks that only a comparison can judge.
+    """
+
+    namespace: str
+    service: str
+    cluster_ip: str
+    node_port: int
+    pods: tuple[str, ...]
+    pod_port: int = 9376
+    pod_spec: dict[str, Any] | None = None
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """What the checks may use: test pods, a service account `token` and the `node` to reach through the API.
+
+    A failed check is repeated for `wait_seconds`. `functions_only` leaves out the services' own checks.
+    """
+
+    probe: Probe | None = None
+    token: str = ""
+    node: str = ""
+    skip: tuple[str, ...] = ()
+    wait_seconds: float = 0.0
+    functions_only: bool = False
+
+
+def name_of(check: str) -> str:
+    """Return the function that a check such as `apis:batch/v1` belongs to."""
+    return check.partition(":")[0]
+
+
+def describe_failure(check: str, problem: str) -> str:
+    return f'the check "{FUNCTIONS[name_of(check)].description}" fails: {problem}'
+
+
+def hint(check: str) -> str:
+    """Say how to fix a failed check, and how to proceed if the change is deliberate."""
+    name = name_of(check)
+    skip_hint = f"if this is intended, add {name} to `upgrade.skip_checks`"
+    return "; ".join(filter(None, (FUNCTIONS[name].advice, skip_hint)))
+
+
+def program(address: str, units: Sequence[str], request: Request) -> str:
+    """Return a Python program that checks these units, and prints a JSON report."""
+    sources = {
+        name: resources.path(f"{_DIRECTORY}/{name}.py").read_text()
+        for name in ("service_checks", "function_checks")
+    }
+    return _LOADER.format(json.dumps([_PACKAGE, sources, [address, units, msgspec.to_builtins(request)]]))
+
+
+def run_on_machine(
+    inventory: model.Inventory,
+    machine: model.Machine,
+    state: states.ClusterState,
+    units: Sequence[str],
+    request: Request,
+) -> str:
+    """Return the report on a machine's units. The token travels on standard input, so `ps` does not show it.
+
+    Raises: ssh.Unreachable.
+    """
+    request = msgspec.structs.replace(
+        request, node=machine.name, skip=(*request.skip, *inventory.settings.upgrade.skip_checks)
+    )
+    with ssh.connect(machine, state.known_hosts) as client:
+        return machines.as_root(
+            client, machine, "/usr/bin/python3 -I -", program(machine.address, units, request)
+        )

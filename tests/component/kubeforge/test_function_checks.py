@@ -1,0 +1,163 @@
+"""The checks of what users need, against real API servers, controllers and a scheduler."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+from ansible_collections.kubeforge.machine.plugins.remote import function_checks, health, service_checks
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+from control_plane.api.resources import NAMESPACES
+from kubeforge.config import schema
+from kubeforge.operations import service_health
+from kubeforge.operations.upgrade import probes
+from kubeforge.stages.pki import encryption
+from kubeforge.stages.verify import functions, machine_paths
+from kubeforge.state import local as states
+from tests.component.apiserver.running_server import Launcher, RunningServer
+from tests.waiting import eventually
+
+ISSUER = "https://kubernetes.default.svc.cluster.local"
+SETTINGS = schema.ClusterSettings(name="test")
+
+
+@pytest.fixture
+def launcher(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Launcher]:
+    """Starts API servers for a machine whose files are in `tmp_path`."""
+    with contextlib.closing(Launcher(tmp_path)) as new_launcher:
+        paths = new_launcher.authority.issue("admin", ("system:masters",))
+        certificate, key = (base64.b64encode(Path(path).read_bytes()).decode() for path in paths)
+        (tmp_path / "admin.conf").write_text(
+            f"client-certificate-data: {certificate}\nclient-key-data: {key}\n"
+        )
+        monkeypatch.setattr(service_checks, "KUBERNETES", str(tmp_path))
+        yield new_launcher
+
+
+def admin_state(server: RunningServer) -> states.ClusterState:
+    state = states.ClusterState(server.folder / "state")
+    states.write_atomic(state.super_admin_kubeconfig, server.kubeconfig().read_bytes())
+    return state
+
+
+def failures(server: RunningServer, request: functions.Request) -> dict[str, str]:
+    service = service_checks.Service("kube-apiserver", server.flags, "127.0.0.1", slowdown=5.0)
+    results = function_checks.results_of(service, msgspec.to_builtins(request))
+    assert {functions.name_of(name) for name in results} <= functions.FUNCTIONS.keys()
+    return {name: problem for name, problem in results.items() if problem}
+
+
+def restart(launcher: Launcher, server: RunningServer, **flags: str) -> RunningServer:
+    server.stop()
+    return launcher(secure_port=str(server.port), **flags)
+
+
+def test_existing_token_is_accepted_only_while_its_issuer_and_audience_stay(launcher: Launcher) -> None:
+    server = launcher()
+    server.admin.post("/api/v1/namespaces/kube-node-lease/serviceaccounts", {"metadata": {"name": "default"}})
+    request = functions.Request(token=probes.call_api(admin_state(server), probes.issue_token))
+    server = restart(launcher, server, service_account_issuer=f"https://new.example,{ISSUER}")
+    assert failures(server, request) == {}
+    for flags in ({"service_account_issuer": "https://new.example"}, {"api_audiences": "new"}):
+        server = restart(launcher, server, **flags)
+        assert failures(server, request) == {"existing-tokens": "the token is rejected with 401"}
+    assert failures(server, msgspec.structs.replace(request, skip=("existing-tokens",))) == {}
+
+
+def test_secrets_are_readable_only_while_their_key_stays(
+    launcher: Launcher, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys, path = [encryption.generate_key()], tmp_path / "encryption.yaml"
+    path.write_text(encryption.render(keys, "secretbox"))
+    server = launcher(encryption_provider_config=str(path))
+    assert server.admin.post("/api/v1/namespaces/default/secrets", {"metadata": {"name": "a"}}).status == 201
+    path.write_text(encryption.render(keys, "none"))
+    server = restart(launcher, server, encryption_provider_config=str(path))
+    assert failures(server, functions.Request()) == {}
+    server = restart(launcher, server)
+    assert list(failures(server, functions.Request())) == ["stored-data:secrets"]
+    monkeypatch.setattr(health, "ELECTION", 0.0)
+    with pytest.raises(Failure, match="cannot read the stored Secrets"):
+        health.wait_for_readable_secrets({"address": "127.0.0.1", "api_port": server.port})
+
+
+def test_probe_finds_missing_api_and_admission_plugin(
+    launcher: Launcher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(probes, "DEADLINE", 0.0)
+    server = launcher()
+    state = admin_state(server)
+    probe = probes.call_api(state, lambda api: probes.start_servers(api, SETTINGS, {"local": "w1"}, 1.0))
+    assert probe.node_port
+    # No kubelet runs the pod, and nothing routes its cluster IP.
+    request = functions.Request(probe=probe, skip=("api-to-pod", "logs-and-exec", "aggregated-apis"))
+    assert failures(server, request) == {}
+    server = restart(
+        launcher, server, runtime_config="batch/v1=false", disable_admission_plugins="ServiceAccount"
+    )
+    assert failures(server, request).keys() == {"pod-admission", "apis:batch/v1"}
+    probes.call_api(state, machine_paths.delete_rollout_namespaces)
+    namespaces = probes.call_api(state, lambda api: api.list(NAMESPACES)).items
+    deleted = [item["metadata"]["name"] for item in namespaces if item["metadata"].get("deletionTimestamp")]
+    assert deleted == [probe.namespace]
+
+
+@contextlib.contextmanager
+def running(server: RunningServer, name: str, *flags: str) -> Iterator[None]:
+    arguments = [f"--kubeconfig={server.kubeconfig()}", "--leader-elect=false", "--secure-port=0", *flags]
+    with (server.folder / f"{name}.log").open("ab") as log:
+        process = subprocess.Popen([Path(sys.executable).with_name(name), *arguments], stdout=log, stderr=log)
+    try:
+        yield
+    finally:
+        process.kill()
+        process.wait(60)
+
+
+def test_controller_checks_name_the_work_that_is_not_done(
+    launcher: Launcher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = launcher()
+    state = admin_state(server)
+    node = {"metadata": {"name": "w1"}, "status": {"allocatable": {"pods": "10"}}}
+    assert server.admin.post("/api/v1/nodes", node).status == 201
+
+    def problems(seconds: float) -> set[str]:
+        monkeypatch.setattr(probes, "DEADLINE", seconds)
+        results = probes.call_api(state, lambda api: probes.check_controllers(api, SETTINGS, 1.0))
+        return set(results.values()) - {""}
+
+    assert problems(0) == {"a new namespace gets no service account"}
+    ca_flag = f"--root-ca-file={launcher.authority.cafile}"
+    with running(server, "kube-controller-manager", ca_flag), running(server, "kube-scheduler"):
+        assert problems(120) == set()
+    with running(server, "kube-controller-manager", "--controllers=serviceaccount"):
+        # The first check passes only once the controller manager has started.
+        found = eventually(lambda: (result := problems(1)) and len(result) > 1 and result, "the checks", 120)
+        assert {"a new Deployment gets no pod", "a new pod is not assigned to a node"} < found
+
+
+def test_program_runs_on_the_python_of_a_machine_and_reports_functions(tmp_path: Path) -> None:
+    """systemd is simulated: its controller manager is a process with that flag."""
+    command = [sys.executable, "-c", "input()", "--controllers=*,-cronjob"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+        (tmp_path / "systemctl").write_text(
+            f"#!/bin/sh\nprintf 'LoadState=loaded\\nActiveState=active\\nMainPID={process.pid}\\n'\n"
+        )
+        (tmp_path / "systemctl").chmod(0o755)
+        program = functions.program(
+            "127.0.0.1", ["kube-controller-manager"], functions.Request(functions_only=True)
+        )
+        output = subprocess.check_output(
+            ["/usr/bin/python3", "-I", "-"], input=program.encode(), env={"PATH": str(tmp_path)}
+        )
+        process.communicate(b"\n")
+    service = msgspec.json.decode(output, type=service_health.Report).services["kube-controller-manager"]
+    assert set(service.functions.values()) == {"", "cronjob-controller is turned off"}
