@@ -286,20 +286,33 @@ def validate_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[
         )
 
 
-def plugin_warnings(settings: schema.ClusterSettings) -> Iterator[str]:
-    """Yield what works differently than the plugin's users expect."""
+def plugin_warnings(settings: schema.ClusterSettings, *, prefers_dns_pods: bool = False) -> Iterator[str]:
+    """Yield what works differently than the plugin's users expect.
+
+    With `prefers_dns_pods`, only the cluster knows whether it has them; see `stages.addons.dns_pods`.
+    """
     port = _tunnel_port(settings)
     if port != VXLAN_PORT and settings.provider not in ("none", "local", "libvirt"):
         yield (
             f"cilium's values move its tunnel to {port}/udp, but the cloud's firewall opens only "
             f"{VXLAN_PORT}/udp, so pods cannot reach other nodes; set tunnelPort: {VXLAN_PORT}"
         )
-    if settings.network.plugin in ("calico", "cilium") and settings.dns.provider == "kubeforge":
-        yield (
-            f"{settings.network.plugin} finds no pods with the label k8s-app: kube-dns, because cluster-dns "
-            "runs on the control-plane machines. NetworkPolicies that allow DNS by that label therefore "
-            "block it; set dns.provider: coredns if you have such policies"
-        )
+    if needs_dns_pods(settings) and not prefers_dns_pods:
+        yield dns_label_warning(settings)
+
+
+def needs_dns_pods(settings: schema.ClusterSettings) -> bool:
+    """Return whether the plugin's NetworkPolicies cannot select cluster-dns, which does not run in pods."""
+    return settings.network.plugin in ("calico", "cilium") and settings.dns.provider == "kubeforge"
+
+
+def dns_label_warning(settings: schema.ClusterSettings) -> str:
+    """Return the warning for a cluster that `needs_dns_pods` and has none."""
+    return (
+        f"{settings.network.plugin} finds no pods with the label k8s-app: kube-dns, because cluster-dns "
+        "runs on the control-plane machines. NetworkPolicies that allow DNS by that label therefore "
+        "block it; set dns.provider: coredns if you have such policies"
+    )
 
 
 def is_shadowed_by_cni_config(settings: schema.ClusterSettings, existing: str) -> bool:

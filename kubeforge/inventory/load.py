@@ -125,8 +125,13 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
     settings = network_plugins.with_plugin_addon(
         inventory.settings, nodes=len(inventory.cluster), file_values=plugin_values.read(inventory)
     )
+    has_dns_provider = tracking.TrackedValue(raw)["dns.provider"].value is not None
     return msgspec.structs.replace(
-        inventory, settings=settings, counts=counts, unread=reader.unread_variables
+        inventory,
+        settings=settings,
+        counts=counts,
+        unread=reader.unread_variables,
+        prefers_dns_pods=network_plugins.needs_dns_pods(settings) and not has_dns_provider,
     )
 
 

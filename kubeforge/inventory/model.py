@@ -78,6 +78,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """Errors that stop only the commands that apply the inventory; see `validate_text`."""
     tolerated_values: tuple[str, ...] = ()
     """Warnings about invalid values that the existing cluster can run with."""
+    prefers_dns_pods: bool = False
+    """Whether CoreDNS runs in front of cluster-dns, unless the cluster was created without it."""
 
     def machines_in_group(self, name: str) -> tuple[Machine, ...]:
         return tuple(machine for machine in self.machines if name in machine.groups)
