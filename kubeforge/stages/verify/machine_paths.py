@@ -121,6 +121,10 @@ def _check_machine(
         raise errors.VerifyError(
             f"{machine.name} cannot be verified: {error.cause}", hint="see: kubeforge status"
         ) from error
+    for unit, service in services.items():
+        name = "api-to-pod" if unit == "kube-apiserver" else "node-ports"
+        if service["problem"] and name not in inventory.settings.upgrade.skip_checks:
+            service["functions"][name] = service["problem"]
     return [
         (unit, name, problem)
         for unit, service in services.items()

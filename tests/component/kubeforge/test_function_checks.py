@@ -109,6 +109,28 @@ def test_probe_finds_missing_api_and_admission_plugin(
     assert deleted == [probe.namespace]
 
 
+def test_check_that_an_admission_policy_forbids_is_left_out(launcher: Launcher) -> None:
+    server = launcher()
+    server.admin.post("/api/v1/namespaces/kube-node-lease/serviceaccounts", {"metadata": {"name": "default"}})
+    service = service_checks.Service("kube-apiserver", server.flags, "127.0.0.1", slowdown=5.0)
+    assert function_checks.results_of(service, {})["new-tokens"] == ""
+    rule = {
+        "apiGroups": [""],
+        "apiVersions": ["*"],
+        "operations": ["*"],
+        "resources": ["serviceaccounts/token"],
+    }
+    specs = {
+        "policies": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]},
+        "policybindings": {"policyName": "deny", "validationActions": ["Deny"]},
+    }
+    for kind, spec in specs.items():
+        path = f"/apis/admissionregistration.k8s.io/v1/validatingadmission{kind}"
+        assert server.admin.post(path, {"metadata": {"name": "deny"}, "spec": spec}).status == 201
+    eventually(lambda: "new-tokens" not in function_checks.results_of(service, {}), "the policy applies")
+    assert failures(server, functions.Request()) == {}
+
+
 @contextlib.contextmanager
 def running(server: RunningServer, name: str, *flags: str) -> Iterator[None]:
     arguments = [f"--kubeconfig={server.kubeconfig()}", "--leader-elect=false", "--secure-port=0", *flags]

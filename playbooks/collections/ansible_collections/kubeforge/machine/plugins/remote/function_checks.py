@@ -28,6 +28,9 @@ Checks = Iterator[tuple[str, Callable[[], object]]]
 TOKEN_PATH = "/api/v1/namespaces/kube-node-lease/serviceaccounts/default/token"
 """Every cluster has this service account, and nobody has a reason to give it permissions."""
 POLL = 0.2
+_POLICY_DENIAL = re.compile(
+    r"admission webhook .* denied the request|ValidatingAdmissionPolicy .* denied request"
+)
 _STABLE_APIS = (
     "admissionregistration.k8s.io/v1",
     "apiextensions.k8s.io/v1",
@@ -64,6 +67,10 @@ _SLOW_CONTROLLERS = {
 """Controllers, with their aliases, whose work takes minutes or a failure to show. Rollouts test the rest."""
 
 
+class DeniedByPolicy(Exception):
+    """The cluster's own admission policy forbids a check, which says nothing about the service."""
+
+
 class Api:
     """This machine's API server, as the administrator."""
 
@@ -97,8 +104,13 @@ class Api:
             raise Problem(f"{path.partition('?')[0]} gets no response: {error}") from error
 
     def require(self, path: str, body: object = None, headers: dict[str, str] | None = None) -> str:
-        """Return the body of a successful response."""
+        """Return the body of a successful response.
+
+        Raises: Problem, or DeniedByPolicy.
+        """
         response = self.request(path, body, headers)
+        if response.status >= 400 and _POLICY_DENIAL.search(response.summary()):
+            raise DeniedByPolicy(response.summary()[:300])
         if response.status >= 300:
             raise Problem(f"{path.partition('?')[0]} returns {response.summary()[:300]}")
         return response.text
@@ -124,12 +136,9 @@ def _use_token(api: Api, token: str) -> None:
 
 def _use_new_token(api: Api) -> None:
     request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-    response = api.request(TOKEN_PATH, request)
-    if response.status == 404:  # the controller manager has not created the service account yet
-        return
-    if response.status >= 300:
-        raise Problem(f"a TokenRequest returns {response.summary()}")
-    _use_token(api, json.loads(response.text)["status"]["token"])
+    # In a new cluster, the controller manager may not have created the service account yet.
+    if api.request(TOKEN_PATH.removesuffix("/token")).status != 404:
+        _use_token(api, json.loads(api.require(TOKEN_PATH, request))["status"]["token"])
 
 
 def _admit_pod(api: Api, namespace: str, spec: dict[str, Any]) -> None:
@@ -270,6 +279,7 @@ def _problem_of(check: Callable[[], object], deadline: float = 0.0) -> str:
 def results_of(service: Service, request: dict[str, Any]) -> dict[str, str]:
     """Return the problem of each of a service's functions, which is "" if it works.
 
+    Checks that a policy forbids are left out.
     `request` is a `kubeforge.stages.verify.functions.Request`.
     """
     if service.name not in CHECKS:
@@ -281,8 +291,12 @@ def results_of(service: Service, request: dict[str, Any]) -> dict[str, str]:
         if name.partition(":")[0] not in request.get("skip", ())
     }
     with futures.ThreadPoolExecutor(8) as pool:
-        problems = pool.map(lambda check: _problem_of(check, deadline), checks.values())
-        return dict(zip(checks, problems, strict=True))
+        results = {name: pool.submit(_problem_of, check, deadline) for name, check in checks.items()}
+    return {
+        name: result.result()
+        for name, result in results.items()
+        if not isinstance(result.exception(), DeniedByPolicy)
+    }
 
 
 def main(address: str, names: list[str], request: dict[str, Any]) -> None:
