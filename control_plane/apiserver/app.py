@@ -234,7 +234,12 @@ class ApiServer:
         REGISTRY.register(
             server_metrics.ServerMetrics(self.store, catalog, enabled_by_gate, disabled_metrics)
         )
-        request_metrics = RequestMetrics(self.filters.in_flight_counts, catalog.find_resource)
+
+        def is_deprecated(group: str, version: str, resource: str) -> bool:
+            entry = catalog.custom_resource_entry(group, version, resource)
+            return entry is not None and bool(entry.deprecation)
+
+        request_metrics = RequestMetrics(self.filters.in_flight_counts, catalog.find_resource, is_deprecated)
         catalog.subscribe(request_metrics.prune_unserved_series)
         catalog.subscribe(partial(watch_metrics.remove_stale_series, catalog.find_resource))
         catalog.subscribe(partial(self.backend.prune_unserved_series, catalog.group_versions))

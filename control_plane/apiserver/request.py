@@ -102,3 +102,6 @@ class RequestContext(msgspec.Struct, kw_only=True):
     accidents: FaultHooks | None = None
     #: What to call once a watch has sent its initial events. It is None if there are none.
     after_initial_events: list[Callable[[], None]] | None = None
+    #: Seconds spent waiting for admission webhooks, and when the last of those calls ended.
+    webhook_seconds: float = 0.0
+    last_webhook_ended_at: float = 0.0

@@ -5,26 +5,17 @@ Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientg
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Final
 
-from prometheus_client import Counter, Gauge, Histogram
+from prometheus_client import Gauge
 
 from control_plane.client.informer import Informer
-from control_plane.lib.clock import Clock
+from control_plane.lib.metrics.rest_client import REQUEST_SECONDS as REQUEST_SECONDS
+from control_plane.lib.metrics.rest_client import REQUESTS as REQUESTS
+from control_plane.lib.metrics.rest_client import observe_request as observe_request
+from control_plane.lib.metrics.workqueue import QueueMetrics as QueueMetrics
 
-REQUESTS: Final = Counter(
-    "rest_client_requests",
-    "Number of HTTP requests, partitioned by status code, method, and host.",
-    ["code", "host", "method"],
-)
-REQUEST_SECONDS: Final = Histogram(
-    "rest_client_request_duration_seconds",
-    "Request latency in seconds. Broken down by verb, and host.",
-    ["host", "verb"],
-    buckets=(0.005, 0.025, 0.1, 0.25, 0.5, 1, 2, 4, 8, 15, 30, 60),
-)
 IS_LEADER: Final = Gauge(
     "leader_election_master_status",
     "Gauge of if the reporting system is master of the relevant lease, 0 indicates backup, 1 indicates "
@@ -36,42 +27,6 @@ _STORE_VERSION: Final = Gauge(
     "The 15 least significant digits of the resource version of the store.",
     ["name", "group", "version", "resource"],
 )
-
-_BUCKETS: Final = tuple(10.0**exponent for exponent in range(-8, 2))
-_DEPTH: Final = Gauge("workqueue_depth", "Current depth of workqueue", ["name"])
-_ADDS: Final = Counter("workqueue_adds", "Total number of adds handled by workqueue", ["name"])
-_RETRIES: Final = Counter("workqueue_retries", "Total number of retries handled by workqueue", ["name"])
-_LATENCY: Final = Histogram(
-    "workqueue_queue_duration_seconds",
-    "How long in seconds an item stays in workqueue before being requested.",
-    ["name"],
-    buckets=_BUCKETS,
-)
-_WORK_DURATION: Final = Histogram(
-    "workqueue_work_duration_seconds",
-    "How long in seconds processing an item from workqueue takes.",
-    ["name"],
-    buckets=_BUCKETS,
-)
-_UNFINISHED: Final = Gauge(
-    "workqueue_unfinished_work_seconds",
-    "How many seconds of work has been done that is in progress and hasn't been observed by work_duration.",
-    ["name"],
-)
-_LONGEST_RUNNING: Final = Gauge(
-    "workqueue_longest_running_processor_seconds",
-    "How many seconds has the longest running processor for workqueue been running.",
-    ["name"],
-)
-_requests: Final = functools.cache(REQUESTS.labels)
-_request_seconds: Final = functools.cache(REQUEST_SECONDS.labels)
-
-
-def observe_request(host: str, method: str, code: str, seconds: float | None) -> None:
-    """An observer of ``rest``'s requests."""
-    _requests(code, host, method).inc()
-    if seconds is not None:
-        _request_seconds(host, method).observe(seconds)
 
 
 def informer_metrics_hook(component: str) -> Callable[[Informer], None]:
@@ -88,41 +43,3 @@ def informer_metrics_hook(component: str) -> Callable[[Informer], None]:
 def _resource_version_gauge_value(version: str) -> int:
     """Returns the last 15 digits of a resourceVersion, which a float holds exactly."""
     return int(version[-15:]) if version.isdecimal() else 0
-
-
-class QueueMetrics:
-    """Records the depth, latency and retries of one work queue."""
-
-    def __init__(self, name: str, clock: Clock) -> None:
-        self._monotonic_time = clock.monotonic
-        self._added_at: dict[Hashable, float] = {}
-        self._started_at: dict[Hashable, float] = {}
-        self._depth_gauge = _DEPTH.labels(name)
-        self._adds_counter = _ADDS.labels(name)
-        self._retries_counter = _RETRIES.labels(name)
-        self._latency_histogram = _LATENCY.labels(name)
-        self._work_duration = _WORK_DURATION.labels(name)
-        _UNFINISHED.labels(name).set_function(lambda: sum(self._running_durations()))
-        _LONGEST_RUNNING.labels(name).set_function(lambda: max(self._running_durations(), default=0.0))
-
-    def _running_durations(self) -> list[float]:
-        now = self._monotonic_time()
-        return [now - start_time for start_time in list(self._started_at.values())]
-
-    def add(self, key: Hashable) -> None:
-        self._adds_counter.inc()
-        self._depth_gauge.inc()
-        self._added_at.setdefault(key, self._monotonic_time())
-
-    def count_retry(self) -> None:
-        self._retries_counter.inc()
-
-    def get(self, key: Hashable) -> None:
-        now = self._started_at[key] = self._monotonic_time()
-        self._depth_gauge.dec()
-        self._latency_histogram.observe(now - self._added_at.pop(key, now))
-
-    def done(self, key: Hashable) -> None:
-        start_time = self._started_at.pop(key, None)
-        if start_time is not None:
-            self._work_duration.observe(self._monotonic_time() - start_time)

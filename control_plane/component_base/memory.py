@@ -11,17 +11,21 @@ import asyncio
 import contextlib
 import ctypes
 import gc
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from control_plane.api import memo
 
 INTERVAL: Final = 60.0
-#: The share of one CPU below which the process has time to refill its caches.
+#: Seconds before each release in which the process must be idle too, because a burst may have just begun.
+_LAST_MOMENT: Final = 1.0
+#: The share of the time spent on a CPU or waiting for one, below which the process can refill its caches.
 _IDLE_CPU_SHARE: Final = 0.1
-#: With more objects than this, a full garbage collection stalls the event loop for over 0.1 s.
+#: With more objects than this, a full garbage collection stalls the event loop for over 0.1 s on a free CPU.
 _MAX_OBJECTS: Final = 1_000_000
 #: By how much the number of objects must have changed, so that a steady process keeps its caches.
 _MIN_OBJECT_COUNT_CHANGE: Final = 0.02
@@ -43,29 +47,72 @@ def enable_malloc_buffer_reuse() -> None:
     bytes(2 << 20)
 
 
+def _seconds_waited_for_cpu() -> float:
+    """Returns how long the main thread has been ready to run without getting a CPU. Source: sched-stats."""
+    try:
+        return int(Path("/proc/self/schedstat").read_text().split()[1]) / 1e9
+    except OSError:
+        return 0.0  # The kernel was built without these statistics.
+
+
+def _runnable_threads_per_cpu() -> float:
+    """Returns the machine's load at this moment, including the caller."""
+    try:
+        runnable_count = int(Path("/proc/loadavg").read_text().split()[3].partition("/")[0])
+    except OSError:
+        return 1.0  # A sandbox can hide the file.
+    return runnable_count / (os.cpu_count() or 1)
+
+
 class IdleMemoryReleaser:
-    """Releases memory when idle. ``cpu_clock`` returns seconds, and ``objects`` the allocation count."""
+    """Releases memory when idle. A process that uses little CPU time because it gets little is not idle.
+
+    ``cpu_clock`` and ``wait_clock`` return the seconds spent on a CPU and waiting for one, ``objects`` the
+    allocation count, and ``machine_load`` the number of threads that compete for each CPU.
+    """
 
     def __init__(
         self,
         cpu_clock: Callable[[], float] = time.process_time,
         objects: Callable[[], int] = sys.getallocatedblocks,
+        wait_clock: Callable[[], float] = _seconds_waited_for_cpu,
+        machine_load: Callable[[], float] = _runnable_threads_per_cpu,
     ) -> None:
-        self._cpu_clock, self._count_allocations = cpu_clock, objects
-        self._last_cpu_seconds, self._last_object_count = cpu_clock(), objects()
+        self._cpu_clock, self._wait_clock = cpu_clock, wait_clock
+        self._count_allocations, self._machine_load = objects, machine_load
+        self._last_busy_seconds, self._last_object_count = self._busy_seconds(), objects()
+        self._busy_seconds_before_last_moment: float | None = None
+        self._is_collection_due = False
+
+    def _busy_seconds(self) -> float:
+        return self._cpu_clock() + self._wait_clock()
+
+    def begin_last_moment(self) -> None:
+        """Called shortly before ``release_if_idle``."""
+        self._busy_seconds_before_last_moment = self._busy_seconds()
+
+    def _was_idle(self) -> bool:
+        now, before_last_moment = self._busy_seconds(), self._busy_seconds_before_last_moment
+        busy_seconds, self._last_busy_seconds = now - self._last_busy_seconds, now
+        self._busy_seconds_before_last_moment = None
+        # Half of the last moment is allowed, so that a periodic task cannot postpone the release forever.
+        is_busy_now = before_last_moment is not None and now - before_last_moment > _LAST_MOMENT / 2
+        return busy_seconds <= _IDLE_CPU_SHARE * INTERVAL and not is_busy_now
 
     def release_if_idle(self) -> None:
         """Clears caches and frees memory if the process was idle. Called once per interval."""
-        cpu_seconds, objects = self._cpu_clock() - self._last_cpu_seconds, self._count_allocations()
-        self._last_cpu_seconds += cpu_seconds
-        if cpu_seconds > _IDLE_CPU_SHARE * INTERVAL:
+        if not self._was_idle():
             self._last_object_count = -1  # The count is always 0 with PYTHONMALLOC=malloc.
             return
+        objects = self._count_allocations()
         if abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects:
             memo.clear_all_caches()
-            if self._count_allocations() < _MAX_OBJECTS:
-                gc.collect()
-            self._last_object_count = self._count_allocations()
+            self._last_object_count = objects = self._count_allocations()
+            self._is_collection_due = True
+        # A collection cannot pause, and it takes as many times longer as there are threads for each CPU.
+        if self._is_collection_due and objects * max(1.0, self._machine_load()) < _MAX_OBJECTS:
+            gc.collect()
+            self._last_object_count, self._is_collection_due = self._count_allocations(), False
         trim_malloc_heap()
 
     @contextlib.contextmanager
@@ -74,12 +121,17 @@ class IdleMemoryReleaser:
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 
+        def begin_last_moment() -> None:
+            nonlocal timer
+            timer = loop.call_later(_LAST_MOMENT, release_and_reschedule)
+            self.begin_last_moment()
+
         def release_and_reschedule() -> None:
             nonlocal timer
-            timer = loop.call_later(INTERVAL, release_and_reschedule)
+            timer = loop.call_later(INTERVAL - _LAST_MOMENT, begin_last_moment)
             self.release_if_idle()
 
-        timer = loop.call_later(INTERVAL, release_and_reschedule)
+        timer = loop.call_later(INTERVAL - _LAST_MOMENT, begin_last_moment)
         try:
             yield
         finally:

@@ -2,21 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import functools
+import platform
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
 
 import yaml
+from prometheus_client import Gauge
 from prometheus_client.core import REGISTRY, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.metrics import disable_created_metrics
 from prometheus_client.samples import Sample
+from prometheus_client.utils import floatToGoString
 
+from control_plane import GIT_VERSION, KUBERNETES_VERSION
 from control_plane.component_base.flags import UsageError, Values, read_file
+from control_plane.lib.metrics.histogram import HistogramFamily, Series
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 _UNEXPECTED = "unexpected"
+#: The number of samples or histograms in a piece of the text, which takes a few milliseconds to render.
+_PIECE_SIZE = 100
 
 # Upstream's components have no _created series.
 disable_created_metrics()  # type: ignore[no-untyped-call]
+
+
+def _export_build_info() -> None:
+    """Every component reports its version, so that an alert can compare them."""
+    major, minor, _ = KUBERNETES_VERSION.removeprefix("v").split(".")
+    machine = platform.machine()
+    architecture = {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine)
+    labels = {
+        "major": major,
+        "minor": minor,
+        "git_version": GIT_VERSION,
+        "git_commit": "",
+        "git_tree_state": "clean",
+        "build_date": "1970-01-01T00:00:00Z",
+        "go_version": f"python{platform.python_version()}",
+        "compiler": platform.python_implementation().lower(),
+        "platform": f"linux/{architecture}",
+    }
+    text = "Always 1. The labels have the component's version and platform."
+    Gauge("kubernetes_build_info", text, list(labels)).labels(**labels).set(1)
+
+
+_export_build_info()
 
 
 def render() -> bytes:
@@ -26,7 +58,61 @@ def render() -> bytes:
 
 def render_families(families: Iterable[Metric]) -> bytes:
     """Renders metrics that are already collected."""
-    return generate_latest(_Collected(families))
+    return b"".join(render_pieces(families))
+
+
+def render_pieces(families: Iterable[Metric]) -> Iterator[bytes]:
+    """Renders collected metrics a little at a time, so that the caller can pause in between."""
+    for family in families:
+        header = _render_samples(family, [])
+        yield header
+        if isinstance(family, HistogramFamily) and family.series:
+            for start in range(0, len(family.series), _PIECE_SIZE):
+                yield _render_histograms(family.name, family.series[start : start + _PIECE_SIZE])
+            continue
+        for start in range(0, len(family.samples), _PIECE_SIZE):
+            yield _render_samples(family, family.samples[start : start + _PIECE_SIZE])[len(header) :]
+
+
+def _render_samples(family: Metric, samples: list[Sample]) -> bytes:
+    """Renders some of a family's samples, after its header."""
+    part = Metric(family.name, family.documentation, family.type)
+    part.samples = list(map(_with_formatted_bound, samples)) if family.type == "histogram" else samples
+    return generate_latest(_Collected([part]))
+
+
+def _with_formatted_bound(sample: Sample) -> Sample:
+    bound = sample.labels.get("le", _UNEXPECTED)
+    if bound == _UNEXPECTED:
+        return sample
+    return sample._replace(labels={**sample.labels, "le": _format_bound(float(bound))})
+
+
+@functools.cache
+def _format_bound(bound: float) -> str:
+    """Formats ``le`` as Go does. Prometheus 2 compares labels as text, and rules ask for ``le="1"``."""
+    return str(floatToGoString(bound)).removesuffix(".0")  # type: ignore[no-untyped-call]
+
+
+def _render_histograms(name: str, histograms: Sequence[Series]) -> bytes:
+    """Formats each histogram's labels once. The library would format them again for every bucket."""
+    lines: list[str] = []
+    for labels, bounds, counts, total in histograms:
+        pairs = [f'{label}="{_escape(value)}"' for label, value in sorted(labels.items())]
+        position = sum(label < "le" for label in labels)
+        before = ",".join([*pairs[:position], 'le="'])
+        after = ",".join(['"', *pairs[position:]])
+        lines += [
+            f"{name}_bucket{{{before}{bound}{after}}} {count}.0\n"
+            for bound, count in zip((*map(_format_bound, bounds), "+Inf"), accumulate(counts), strict=True)
+        ]
+        selector = f"{{{','.join(pairs)}}}" if pairs else ""
+        lines.append(f"{name}_count{selector} {sum(counts)}.0\n{name}_sum{selector} {total}\n")
+    return "".join(lines).encode()
+
+
+def _escape(value: str) -> str:
+    return value.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
 
 
 class _Collected:

@@ -22,7 +22,7 @@ from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.devices.binder import DeviceBinder, DevicesNotBound
 from control_plane.scheduler.devices.claims import CLAIM_NOT_AVAILABLE, STALE_EXTENDED_CLAIM
 from control_plane.scheduler.extenders import ExtenderError, Extenders
-from control_plane.scheduler.metrics import ATTEMPT_DURATION, ATTEMPTS, E2E
+from control_plane.scheduler.metrics import ATTEMPT_DURATION, ATTEMPTS, E2E, POD_ATTEMPTS, ExtensionPoint
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations
 from control_plane.scheduler.plugin_view import PluginRunner
@@ -118,10 +118,11 @@ class Binder:
         """Counts the pod on its chosen node and reserves its volumes and devices."""
         self.table.add_pod(info, decision.node)
         self._assumed_node_by_uid[info.uid] = decision.node
-        if decision.plan is not None:
-            self._volume_binder.reserve_volumes(decision.plan, decision.node)
-        if decision.devices is not None:
-            self._device_binder.reserve(decision.devices)
+        with ExtensionPoint("Reserve", info.scheduler_name):
+            if decision.plan is not None:
+                self._volume_binder.reserve_volumes(decision.plan, decision.node)
+            if decision.devices is not None:
+                self._device_binder.reserve(decision.devices)
 
     def unreserve(self, info: PodInfo, decision: Decision) -> None:
         self.table.remove_pod(info.uid)
@@ -147,18 +148,21 @@ class Binder:
         self._pre_bind_pod_uids.add(info.uid)
         try:
             await self._nominate_node(info, node)
-            if plan is not None:
-                limit = arguments.volume_binding.bind_timeout_seconds
-                await self._volume_binder.bind_pod_volumes(plan, node, is_still_assumed_on_node, limit)
-            if devices is not None:
-                if devices.has_binding_conditions:
-                    message = f"waiting for binding conditions for device on node {node}"
-                    self.pod_writer.record_event(info, "Normal", "BindingConditionsPending", message)
-                seconds = arguments.dynamic_resources.binding_timeout_seconds
-                await self._device_binder.bind(devices, info, is_still_assumed_on_node, seconds)
-            for plugin in self._permit_plugins.get(info.scheduler_name, ()):
-                if reason := await plugin.permit(info, node):
-                    raise NotPermitted(f"{plugin.name}: {reason}")
+            with ExtensionPoint("PreBind", info.scheduler_name):
+                if plan is not None:
+                    limit = arguments.volume_binding.bind_timeout_seconds
+                    await self._volume_binder.bind_pod_volumes(plan, node, is_still_assumed_on_node, limit)
+                if devices is not None:
+                    if devices.has_binding_conditions:
+                        message = f"waiting for binding conditions for device on node {node}"
+                        self.pod_writer.record_event(info, "Normal", "BindingConditionsPending", message)
+                    seconds = arguments.dynamic_resources.binding_timeout_seconds
+                    await self._device_binder.bind(devices, info, is_still_assumed_on_node, seconds)
+            with ExtensionPoint("Permit", info.scheduler_name) as extension_point:
+                for plugin in self._permit_plugins.get(info.scheduler_name, ()):
+                    if reason := await plugin.permit(info, node):
+                        extension_point.status = "Unschedulable"
+                        raise NotPermitted(f"{plugin.name}: {reason}")
         except (VolumesNotBound, DevicesNotBound):
             if is_still_assumed_on_node():
                 raise
@@ -196,7 +200,8 @@ class Binder:
             if decision.plan or decision.devices or self._permit_plugins.get(info.scheduler_name):
                 await self._wait_for_pre_bind(info, decision)
             if not (self._extenders and await self._extenders.bind(info, node)):
-                await self.pod_writer.bind_pod(info, node)
+                with ExtensionPoint("Bind", info.scheduler_name):
+                    await self.pod_writer.bind_pod(info, node)
         except _BINDING_ERRORS as error:
             if decision.devices is not None:
                 await self._device_binder.unreserve(decision.devices, info)
@@ -206,7 +211,9 @@ class Binder:
             self.bind_semaphore.release()
         self.queue.remove_bound_pod(info.uid)
         _record_attempt(item, "scheduled")
-        E2E.labels(str(min(item.attempts, 16))).observe(self._clock.monotonic() - item.added)
+        POD_ATTEMPTS.observe(item.attempts)
+        attempts = str(item.attempts) if item.attempts < 15 else "15+"
+        E2E.labels(attempts).observe(self._clock.monotonic() - item.added - item.gated_seconds)
         message = f"Successfully assigned {info.namespace}/{info.name} to {node}"
         self.pod_writer.record_event(info, "Normal", "Scheduled", message)
 

@@ -9,6 +9,7 @@ the same as with ``run_filters`` and ``run_scores``.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from time import perf_counter
 from typing import Any, cast
 
 import msgspec
@@ -18,6 +19,7 @@ from numpy.typing import NDArray
 from control_plane.scheduler import filters, resource_scores, scores
 from control_plane.scheduler.devices.claims import Devices
 from control_plane.scheduler.filters import View
+from control_plane.scheduler.metrics import record_extension_point
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.plugin_arguments import Arguments
 from control_plane.scheduler.plugins import ProfileSettings
@@ -87,7 +89,11 @@ class Placer:
         self._result_cache: dict[object, _CachedResult] = {}
 
     def select_node(self, info: PodInfo, pick: Callable[[Ints], int]) -> int:
-        """Returns the row of the best node, or -1 if none fits. ``pick`` breaks ties."""
+        """Returns the row of the best node, or -1 if none fits. ``pick`` breaks ties.
+
+        It records no metrics if no node fits, because the caller then runs the filters again.
+        """
+        started_at = perf_counter()
         cached_result = self._get_cached_result(info)
         feasible_mask = cached_result.fits
         for name in self._non_local_filters:
@@ -95,12 +101,14 @@ class Placer:
                 feasible_mask = feasible_mask & ~failed_mask
         if feasible_mask is not cached_result.fits and not feasible_mask.any():
             return -1
+        filtered_at, profile = perf_counter(), info.scheduler_name
         expected_row = (
             self._cluster_view.table.row_by_node_name.get(info.nominated_node)
             if info.nominated_node
             else None
         )
         if expected_row is not None and feasible_mask[expected_row]:
+            record_extension_point("Filter", profile, filtered_at - started_at)
             return expected_row
         totals = cached_result.totals
         for name, weight in self._non_local_score_weights.items():
@@ -112,7 +120,11 @@ class Placer:
         if totals is not cached_result.totals or feasible_mask is not cached_result.fits:
             totals = np.where(feasible_mask, totals, -1)
         best_row = best_scoring_row(totals, pick)
-        return best_row if totals.item(best_row) >= 0 else -1
+        if totals.item(best_row) < 0:
+            return -1
+        record_extension_point("Filter", profile, filtered_at - started_at)
+        record_extension_point("Score", profile, perf_counter() - filtered_at)
+        return best_row
 
     def _run_score_plugin(self, name: str, info: PodInfo, feasible_mask: Mask) -> Ints | int:
         node_masks = self._cluster_view.static_masks(info)

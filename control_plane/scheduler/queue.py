@@ -9,6 +9,7 @@ Source: k8s.io/kubernetes/pkg/scheduler/backend/queue (scheduling_queue.go, acti
 from __future__ import annotations
 
 import asyncio
+import functools
 import heapq
 import itertools
 import math
@@ -20,12 +21,16 @@ import msgspec
 
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock
+from control_plane.scheduler.metrics import INCOMING_PODS
 from control_plane.scheduler.pod_info import PodInfo
 
 _INITIAL_BACKOFF = 1.0
 _MAX_BACKOFF = 10.0
 _MAX_UNSCHEDULABLE_SECONDS = 300.0
 _MAX_RECENT_EVENTS = 1000
+#: Returns the counter for a queue and an event. Events are named as in upstream's metrics.
+_incoming_pods = functools.cache(INCOMING_PODS.labels)
+_FAILURE = "ScheduleAttemptFailure"
 
 
 #: The plugin name recorded for rejections by extenders and custom plugins. Any cluster change requeues such a
@@ -38,7 +43,7 @@ class QueuedPod(msgspec.Struct, eq=False):
 
     ``plugins`` rejected it in its last attempt, which began at ``tried``. ``hurried`` requests a retry as
     soon as the current attempt ends. ``errors`` counts the attempts in a row that ended in an error, and
-    ``rejections`` all those that found no node.
+    ``rejections`` all those that found no node. ``gated_seconds`` is how long gates held it back.
     """
 
     info: PodInfo
@@ -50,6 +55,7 @@ class QueuedPod(msgspec.Struct, eq=False):
     hurried: bool = False
     errors: int = 0
     rejections: int = 0
+    gated_seconds: float = 0.0
 
 
 class _BackoffEntry(NamedTuple):
@@ -118,22 +124,31 @@ class SchedulingQueue:
         """Adds or updates a pending pod."""
         existing_item = self._queued_pods.get(info.uid)
         if existing_item is not None:
+            event = (
+                "UpdatePodSchedulingGatesEliminated" if existing_item.info.gated > info.gated else "Update"
+            )
             existing_item.info = info
             if self._sub_queue_by_uid[info.uid] in ("unschedulable", "gated"):
-                self._move_to_active_queue(existing_item)
+                self._move_to_active_queue(existing_item, f"UnschedulablePod{event}")
             elif self.is_in_flight(info.uid):
                 existing_item.hurried = True  # The current attempt has not seen this update.
             return
         item = QueuedPod(info, added=self._clock.monotonic())
         self._queued_pods[info.uid] = item
-        self._move_to_active_queue(item)
+        self._move_to_active_queue(item, "UnschedulablePodAdd")
 
-    def _move_to_active_queue(self, item: QueuedPod) -> None:
+    def _move_to_active_queue(self, item: QueuedPod, event: str) -> None:
         info = item.info
         self._unschedulable_pods.pop(info.uid, None)
+        was_gated = self._sub_queue_by_uid.get(info.uid) == "gated"
         if info.gated or self.is_gated(info):
+            if not was_gated:
+                _incoming_pods("unschedulable", event).inc()
             self._sub_queue_by_uid[info.uid] = "gated"
             return
+        if was_gated and not item.attempts:
+            item.gated_seconds = self._clock.monotonic() - item.added
+        _incoming_pods("active", event).inc()
         self._sub_queue_by_uid[info.uid] = "active"
         # A retried pod goes behind those that were already waiting, so that it cannot starve them.
         queued_at = max(item.added, item.since)
@@ -181,13 +196,14 @@ class SchedulingQueue:
         while self._backoff_queue and not self._in_flight_uids:
             uid = heapq.heappop(self._backoff_queue).uid
             if self._sub_queue_by_uid.get(uid) == "backoff":
+                _incoming_pods("active", "PopFromBackoffQ").inc()
                 return self._mark_in_flight(uid)
         return None
 
     def recheck_gated_pod(self, uid: str) -> None:
         """Re-evaluates ``is_gated`` for a gated pod."""
         if self._sub_queue_by_uid.get(uid) == "gated":
-            self._move_to_active_queue(self._queued_pods[uid])
+            self._move_to_active_queue(self._queued_pods[uid], "ForceActivate")
 
     def pop_by_uid(self, uid: str) -> QueuedPod | None:
         """Takes a pod out of turn. Returns None if it is in flight, gated or unknown."""
@@ -219,10 +235,11 @@ class SchedulingQueue:
         item.rejections += bool(plugins)
         skip_backoff, item.hurried = item.hurried, False
         if skip_backoff and plugins:
-            self._move_to_active_queue(item)
+            self._move_to_active_queue(item, _FAILURE)
         elif not plugins or self._recent_events_could_help(item, self._event_count - moves_before):
-            self._move_to_backoff(item)
+            self._move_to_backoff(item, _FAILURE)
         else:
+            _incoming_pods("unschedulable", _FAILURE).inc()
             self._sub_queue_by_uid[uid] = "unschedulable"
             self._unschedulable_pods[uid] = item
         self._clear_in_flight(uid)
@@ -234,15 +251,16 @@ class SchedulingQueue:
             _could_event_help(item, plugins) for plugins in latest_events
         )
 
-    def _move_to_backoff(self, item: QueuedPod) -> None:
+    def _move_to_backoff(self, item: QueuedPod, event: str) -> None:
         failures = item.errors or item.rejections
         delay = exponential_delay(
             self._initial_backoff_seconds, self._max_backoff_seconds, max(failures - 1, 0)
         )
         ready_at = item.since + delay
         if ready_at <= self._clock.monotonic():
-            self._move_to_active_queue(item)
+            self._move_to_active_queue(item, event)
             return
+        _incoming_pods("backoff", event).inc()
         self._unschedulable_pods.pop(item.info.uid, None)
         self._sub_queue_by_uid[item.info.uid] = "backoff"
         window = math.floor(ready_at) if item.plugins else ready_at
@@ -257,17 +275,22 @@ class SchedulingQueue:
         """Retries a pod without backoff, because it has nothing left to wait for."""
         state = self._sub_queue_by_uid.get(uid)
         if state in ("unschedulable", "backoff"):
-            self._move_to_active_queue(self._queued_pods[uid])
+            self._move_to_active_queue(self._queued_pods[uid], "ForceActivate")
         elif state == "in-flight":
             self._queued_pods[uid].hurried = True
 
-    def requeue_unschedulable_pods(self, plugins: frozenset[str] | None = None) -> None:
-        """Requeues the pods that one of ``plugins`` rejected, or all unschedulable pods if None."""
+    def requeue_unschedulable_pods(
+        self, plugins: frozenset[str] | None = None, *, event: str = "AssignedPodDelete"
+    ) -> None:
+        """Requeues the pods that one of ``plugins`` rejected, or all unschedulable pods if None.
+
+        ``event`` is the cause for the metrics. The default stands for any capacity that a pod gave up.
+        """
         self._event_count += 1
         self._recent_events.append(plugins)
         for item in list(self._unschedulable_pods.values()):
             if _could_event_help(item, plugins):
-                self._move_to_backoff(item)
+                self._move_to_backoff(item, event)
 
     async def run(self) -> None:
         """Activates pods when their backoff or their time as unschedulable expires."""
@@ -278,7 +301,7 @@ class SchedulingQueue:
                 while backoff_queue and backoff_queue[0].due <= now:
                     uid = heapq.heappop(backoff_queue).uid
                     if self._sub_queue_by_uid.get(uid) == "backoff":
-                        self._move_to_active_queue(self._queued_pods[uid])
+                        self._move_to_active_queue(self._queued_pods[uid], "BackoffComplete")
             for item in list(self._unschedulable_pods.values()):
                 if now - item.since > self._max_unschedulable_seconds:
-                    self._move_to_active_queue(item)
+                    self._move_to_active_queue(item, "UnschedulableTimeout")

@@ -38,9 +38,10 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.lib.clock import Clock
-from control_plane.scheduler import preemption
+from control_plane.scheduler import event_labels, preemption, volume_binder
 from control_plane.scheduler.binding import Binder
 from control_plane.scheduler.default_spread import DefaultSpread
+from control_plane.scheduler.devices import binder as device_binder
 from control_plane.scheduler.devices.binder import DeviceBinder
 from control_plane.scheduler.extenders import Extenders, keep_full_pod
 from control_plane.scheduler.gang_placement import GangPlacer
@@ -121,8 +122,15 @@ class Scheduler:
         self.pod_lister = self._pod_informer.lister
         self._namespace_informer = informers.informer(NAMESPACES)
         self._pdb_informer = informers.informer(POD_DISRUPTION_BUDGETS)
-        self._volume_binder = VolumeBinder(client, informers, self.queue.requeue_unschedulable_pods)
-        self._device_binder = DeviceBinder(client, informers, clock, self.queue.requeue_unschedulable_pods)
+        latest_event = event_labels.LatestEvent(
+            map(informers.informer, (*volume_binder.RESOURCES, *device_binder.RESOURCES))
+        )
+
+        def requeue_rejected_by(plugins: frozenset[str]) -> None:
+            self.queue.requeue_unschedulable_pods(plugins, event=latest_event.label)
+
+        self._volume_binder = VolumeBinder(client, informers, requeue_rejected_by)
+        self._device_binder = DeviceBinder(client, informers, clock, requeue_rejected_by)
         binder_informers = (*self._volume_binder.informers, *self._device_binder.informers)
         self._all_informers: tuple[Informer[Any], ...] = (
             self._node_informer,
@@ -178,7 +186,7 @@ class Scheduler:
             )
         self._node_informer.add_handler(
             on_add=self._on_node_event,
-            on_update=lambda _, new: self._on_node_event(new),
+            on_update=lambda old, new: self._on_node_event(new, old),
             on_delete=self._on_node_deleted,
         )
         self._pod_informer.add_handler(
@@ -196,13 +204,14 @@ class Scheduler:
     def _namespace_labels(self, name: str) -> Mapping[str, str]:
         return labels_of(self._namespace_informer.lister.get(name) or {})
 
-    def _on_node_event(self, node: v1.Node) -> None:
+    def _on_node_event(self, node: v1.Node, old: v1.Node | None = None) -> None:
         if self.table.set_node(node):
-            self.queue.requeue_unschedulable_pods()
+            event = "NodeAdd" if old is None else event_labels.node_update_label(old, node)
+            self.queue.requeue_unschedulable_pods(event=event)
 
     def _on_node_deleted(self, node: v1.Node) -> None:
         self.table.remove_node(name_of(node))
-        self.queue.requeue_unschedulable_pods(_AFTER_NODE_DELETED)
+        self.queue.requeue_unschedulable_pods(_AFTER_NODE_DELETED, event="NodeDelete")
         self._volume_binder.wake()
         self._device_binder.wake_pending_bindings()
         for uid in self._nominations.pod_uids_for_node(name_of(node)):
@@ -256,18 +265,19 @@ class Scheduler:
         existing_info = self.table.get_pod_info(uid)
         if existing_info is None or self.table.node_of_pod(uid) != node:
             self.table.add_pod(parse(pod), node)
-            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
+            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED, event="AssignedPodAdd")
         elif was_assumed and existing_info.labels == labels_of(pod) and not is_deleting(pod):
             existing_info.update_pod_object(pod)
-            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
+            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED, event="AssignedPodAdd")
         elif not _is_equivalent_for_scheduling(existing_info.pod, pod):
             self.table.add_pod(parse(pod), node)
             # The pod may request less than before, or now match another pod's affinity.
-            self.queue.requeue_unschedulable_pods()
+            change = "Label" if existing_info.labels != labels_of(pod) else "ScaleDown"
+            self.queue.requeue_unschedulable_pods(event=f"AssignedPodUpdatePod{change}")
         elif existing_info.deleting != is_deleting(pod):
             existing_info.update_pod_object(pod)
             self.table.add_pod(msgspec.structs.replace(existing_info, deleting=is_deleting(pod)), node)
-            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
+            self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED, event="AssignedPodUpdate")
         else:
             existing_info.update_pod_object(pod)
 
@@ -292,7 +302,7 @@ class Scheduler:
     def _on_namespace_updated(self, old: Object, new: Object) -> None:
         if labels_of(old) != labels_of(new):
             self.table.drop_namespace_counters()
-            self.queue.requeue_unschedulable_pods()
+            self.queue.requeue_unschedulable_pods(event="NamespaceUpdate")
 
     # --- the loop
 

@@ -26,6 +26,7 @@ from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
 from control_plane.scheduler.equivalence_cache import Placer
 from control_plane.scheduler.extenders import ExtenderError, ExtenderResult, Extenders, Victims
 from control_plane.scheduler.filters import FilterResult, View
+from control_plane.scheduler.metrics import ExtensionPoint
 from control_plane.scheduler.node_matching import nodes_named_by_affinity
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_with_nominated_pods
@@ -182,12 +183,14 @@ class Decider:
             self._profiles[info.scheduler_name],
             self._views_by_profile[info.scheduler_name],
         )
-        if info.claims or info.resource_claims or info.node_affinity:
-            plugin, reason = _prefilter_rejection(cluster_view, info, profile)
-            if reason:
-                no_nodes = np.zeros(len(self.table.live_rows_mask), dtype=np.bool_)
-                result = FilterResult(no_nodes, {}, ~no_nodes, frozenset({plugin}))
-                return Decision("", f"0/{len(self.table)} nodes are available: {reason}.", result)
+        with ExtensionPoint("PreFilter", info.scheduler_name) as extension_point:
+            if info.claims or info.resource_claims or info.node_affinity:
+                plugin, reason = _prefilter_rejection(cluster_view, info, profile)
+                if reason:
+                    extension_point.status = "UnschedulableAndUnresolvable"
+                    no_nodes = np.zeros(len(self.table.live_rows_mask), dtype=np.bool_)
+                    result = FilterResult(no_nodes, {}, ~no_nodes, frozenset({plugin}))
+                    return Decision("", f"0/{len(self.table)} nodes are available: {reason}.", result)
         if not (info.pod.get("spec") or {}).get("topologySpreadConstraints"):
             info.spread = self._default_spread_resolver.default_constraints(
                 info, profile.arguments.pod_topology_spread
@@ -199,7 +202,8 @@ class Decider:
             if placement >= 0:
                 return self._decision_for_row(info, placement)
         # No node fits. The failure message requires running all filters on all nodes.
-        result = filter_with_nominated_pods(cluster_view, info, profile.filters, nominated_pods)
+        with ExtensionPoint("Filter", info.scheduler_name):
+            result = filter_with_nominated_pods(cluster_view, info, profile.filters, nominated_pods)
         if verdict is not None:
             result = _apply_extender_filter(result, verdict, self.table)
         if not result.fits.any():
@@ -214,9 +218,10 @@ class Decider:
                 return self._decision_for_row(info, row, result)
         if int(result.fits.sum()) == 1:
             return self._decision_for_row(info, int(result.fits.argmax()), result)
-        totals = run_scores(cluster_view, info, result.fits, profile.scores)
-        if self._custom_score_plugins.get(info.scheduler_name):
-            totals += self._custom_scores(info.scheduler_name, info, result.fits)
+        with ExtensionPoint("Score", info.scheduler_name):
+            totals = run_scores(cluster_view, info, result.fits, profile.scores)
+            if self._custom_score_plugins.get(info.scheduler_name):
+                totals += self._custom_scores(info.scheduler_name, info, result.fits)
         for name, scores in (verdict.scores if verdict is not None else {}).items():
             row = self.table.row_by_node_name.get(name)
             if row is not None and result.fits[row]:
@@ -251,6 +256,13 @@ class Decider:
         self, info: PodInfo, decision: Decision
     ) -> preemption.SearchResult | Decision:
         """Finds preemption candidates, or returns the final decision if there are none."""
+        with ExtensionPoint("PostFilter", info.scheduler_name) as extension_point:
+            outcome = self._search_for_victims(info, decision)
+            if isinstance(outcome, Decision):
+                extension_point.status = "Unschedulable"
+            return outcome
+
+    def _search_for_victims(self, info: PodInfo, decision: Decision) -> preemption.SearchResult | Decision:
         result = decision.result
         profile, cluster_view = (
             self._profiles[info.scheduler_name],

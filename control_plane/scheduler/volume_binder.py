@@ -37,6 +37,8 @@ _PLUGINS_BY_RESOURCE: Final = {
     VOLUME_ATTACHMENTS: frozenset({"NodeVolumeLimits"}),
 }
 
+RESOURCES: Final = tuple(_PLUGINS_BY_RESOURCE)
+
 
 class VolumesNotBound(Exception):
     """The pod's PVCs could not be bound, so it must be scheduled again."""

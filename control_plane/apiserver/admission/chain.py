@@ -5,17 +5,34 @@ Source: k8s.io/apiserver/pkg/admission/chain.go.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from time import perf_counter
+
+import msgspec
 
 from control_plane.api import memo
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
-from control_plane.apiserver.admission.metrics import METRICS
+from control_plane.apiserver.admission.metrics import BUCKETS, METRICS
 from control_plane.apiserver.admission.plugin import Plugin, Target
+from control_plane.lib.metrics.histogram import Histogram
 
-#: The plugins for a group, resource, subresource and operation.
-_PluginCache = memo.Memo[tuple[str, str, str, Operation], tuple[Plugin, ...]]
 _CACHE_SIZE = 4096
+_FIRST_BUCKET_SECONDS = BUCKETS[0]
+
+
+class _Phase(msgspec.Struct, frozen=True):
+    """The plugins that handle one kind of request in one phase, with the histograms for admitted requests.
+
+    Each of ``calls`` has a plugin's name, its method and its histogram.
+    """
+
+    step: str
+    calls: tuple[tuple[str, Callable[[AdmissionAttributes], Awaitable[None]], Histogram], ...]
+    histogram: Histogram
+
+
+#: The phase for a group, resource, subresource and operation.
+_PhaseCache = memo.Memo[tuple[str, str, str, Operation], _Phase]
 
 
 class Chain:
@@ -23,50 +40,61 @@ class Chain:
 
     def __init__(self, plugins: Sequence[Plugin]) -> None:
         self.plugins = tuple(plugins)
-        self._mutating_plugin_cache: _PluginCache = memo.Memo(_CACHE_SIZE)
-        self._validating_plugin_cache: _PluginCache = memo.Memo(_CACHE_SIZE)
+        self._mutating_phases: _PhaseCache = memo.Memo(_CACHE_SIZE)
+        self._validating_phases: _PhaseCache = memo.Memo(_CACHE_SIZE)
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
-        plugins = self._mutating_plugin_cache.get(key)
-        if plugins is None:
-            plugins = tuple(
-                admission_plugin
-                for admission_plugin in self.plugins
-                if admission_plugin.is_mutating(Target(*key[:3]), key[3])
-            )
-            self._mutating_plugin_cache.store(key, plugins)
-        start, is_rejected = time.perf_counter(), True
-        try:
-            for plugin in plugins:
-                await plugin.mutate(attributes)
-            reinvocation = attributes.reinvocation
-            if reinvocation is not None and reinvocation.required and not reinvocation.again:
-                # Every plugin sees the changes of webhooks and policies, which follow their own
-                # reinvocationPolicy.
-                reinvocation.again = True
-                for plugin in plugins:
-                    await plugin.mutate(attributes)
-            is_rejected = False
-        finally:
-            METRICS.observe("admit", attributes.operation, time.perf_counter() - start, rejected=is_rejected)
+        phase = self._mutating_phases.get(key)
+        if phase is None:
+            phase = self._build_phase("admit", Target(*key[:3]), key[3])
+            self._mutating_phases.store(key, phase)
+        await _run_phase(phase, attributes)
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
-        plugins = self._validating_plugin_cache.get(key)
-        if plugins is None:
-            plugins = tuple(
-                admission_plugin
-                for admission_plugin in self.plugins
-                if admission_plugin.is_validating(Target(*key[:3]), key[3])
+        phase = self._validating_phases.get(key)
+        if phase is None:
+            phase = self._build_phase("validate", Target(*key[:3]), key[3])
+            self._validating_phases.store(key, phase)
+        await _run_phase(phase, attributes)
+
+    def _build_phase(self, step: str, target: Target, operation: Operation) -> _Phase:
+        calls = tuple(
+            (
+                plugin.name,
+                plugin.mutate if step == "admit" else plugin.validate,
+                METRICS.plugin_histogram(plugin.name, step, operation, rejected=False),
             )
-            self._validating_plugin_cache.store(key, plugins)
-        start, is_rejected = time.perf_counter(), True
-        try:
-            for plugin in plugins:
-                await plugin.validate(attributes)
-            is_rejected = False
-        finally:
-            METRICS.observe(
-                "validate", attributes.operation, time.perf_counter() - start, rejected=is_rejected
-            )
+            for plugin in self.plugins
+            if (plugin.is_mutating if step == "admit" else plugin.is_validating)(target, operation)
+        )
+        return _Phase(step, calls, METRICS.step_histogram(step, operation, rejected=False))
+
+
+async def _run_phase(phase: _Phase, attributes: AdmissionAttributes) -> None:
+    """Calls and times each plugin. One plugin's end is the next one's start, which saves a clock reading."""
+    started_at = previous = perf_counter()
+    while True:
+        for name, call, histogram in phase.calls:
+            try:
+                await call(attributes)
+            except BaseException:
+                now, step, operation = perf_counter(), phase.step, attributes.operation
+                METRICS.plugin_histogram(name, step, operation, rejected=True).observe(now - previous)
+                METRICS.observe(step, operation, now - started_at, rejected=True)
+                raise
+            now = perf_counter()
+            seconds = now - previous
+            previous = now
+            if seconds <= _FIRST_BUCKET_SECONDS:  # Nearly always, and this saves a call and a search.
+                histogram.bucket_counts[0] += 1
+                histogram.observed_sum += seconds
+            else:
+                histogram.observe(seconds)
+        reinvocation = attributes.reinvocation
+        if reinvocation is None or not reinvocation.required or reinvocation.again or phase.step != "admit":
+            break
+        # Every plugin sees the changes of webhooks and policies, which follow their own reinvocationPolicy.
+        reinvocation.again = True
+    phase.histogram.observe(previous - started_at)

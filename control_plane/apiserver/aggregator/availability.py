@@ -23,6 +23,7 @@ from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.apiserver.webhook import error_messages, resolver
 from control_plane.lib.clock import Clock
+from control_plane.lib.metrics.workqueue import QueueMetrics
 
 log = logging.getLogger(__name__)
 
@@ -122,12 +123,14 @@ class Availability:
         self._transport = connections
         self._clock = clock
         self._queue: dict[str, None] = {}
+        self._queue_metrics = QueueMetrics("RemoteAvailabilityController", clock)
         self._last_seen_specs: dict[str, Object] = {}
         self._queue_changed_event = asyncio.Event()
         self._watches_services = False
 
     def _enqueue(self, name: str) -> None:
         self._queue[name] = None
+        self._queue_metrics.add(name)
         self._queue_changed_event.set()
 
     def _on_api_service_changed(self, name: str) -> None:
@@ -174,6 +177,7 @@ class Availability:
                         # A check is in progress, so repeat it afterwards.
                         running_tasks[name].add_done_callback(self._requeue_callback(name))
                         continue
+                    self._queue_metrics.get(name)
                     running_tasks[name] = group.create_task(self._sync(name), name=f"apiservice {name}")
                 for name in [name for name, task in running_tasks.items() if task.done()]:
                     del running_tasks[name]
@@ -192,6 +196,8 @@ class Availability:
             await self._check_api_service(name)
         except Exception:  # One bad APIService must not stop the server. The next round retries.
             log.exception("unable to check APIService %s", name)
+        finally:
+            self._queue_metrics.done(name)
 
     async def _check_api_service(self, name: str) -> None:
         obj = self._api_services.get(name)

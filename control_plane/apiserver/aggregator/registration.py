@@ -17,6 +17,7 @@ from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.lib.clock import Clock
+from control_plane.lib.metrics.workqueue import QueueMetrics
 
 log = logging.getLogger(__name__)
 
@@ -24,6 +25,8 @@ LABEL = "kube-aggregator.kubernetes.io/automanaged"
 ON_START = "onstart"
 ALWAYS = "true"
 RETRY_SECONDS = 1.0
+#: The only key of the work queue, because each sync covers every APIService.
+_ALL_API_SERVICES = "*"
 
 
 def desired_api_service(group: str, version: str) -> Object | None:
@@ -60,6 +63,7 @@ class Registration:
         self._synced_names: set[str] = set()
         self._names_at_startup: frozenset[str] = frozenset()
         self._sync_needed_event = asyncio.Event()
+        self._queue_metrics = QueueMetrics("autoregister", clock)
         #: The last synced state of each APIService: its revision (0 if absent) and whether it is desired.
         self._last_synced_states: dict[str, tuple[int, bool]] = {}
 
@@ -88,17 +92,25 @@ class Registration:
 
     async def run(self) -> None:
         """Syncs after each change, until cancelled."""
-        self._catalog.subscribe(self._sync_needed_event.set)
-        self._api_services.subscribe(lambda name: self._sync_needed_event.set())
+        self._catalog.subscribe(self._request_sync)
+        self._api_services.subscribe(lambda name: self._request_sync())
         while True:
             await self._sync_needed_event.wait()
             self._sync_needed_event.clear()
+            self._queue_metrics.get(_ALL_API_SERVICES)
             try:
                 await self._sync_all()
             except (errors.StatusError, BackendUnavailable) as error:
                 log.error("unable to reconcile this server's APIServices: %s", error)
+                self._queue_metrics.count_retry()
                 await self._clock.sleep(RETRY_SECONDS)
-                self._sync_needed_event.set()
+                self._request_sync()
+            finally:
+                self._queue_metrics.done(_ALL_API_SERVICES)
+
+    def _request_sync(self) -> None:
+        self._queue_metrics.add(_ALL_API_SERVICES)
+        self._sync_needed_event.set()
 
     async def _sync_all(self) -> None:
         desired_by_name = self._desired_api_services()

@@ -27,6 +27,7 @@ from control_plane.apiserver.registry.subresources.base import no_validation
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.lib.clock import Clock
+from control_plane.lib.metrics.workqueue import QueueMetrics
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +46,7 @@ class Controllers:
         self._catalog = catalog
         self._clock = clock
         self._queue: dict[str, None] = {}
+        self._queue_metrics = QueueMetrics("crdEstablishing", clock)
         #: The accepted names of each CRD.
         self._accepted_names: dict[str, Object] = {}
         self._syncing_crds: set[str] = set()
@@ -77,6 +79,7 @@ class Controllers:
 
     def _enqueue(self, name: str) -> None:
         self._queue[name] = None
+        self._queue_metrics.add(name)
         self._wake_event.set()
 
     async def run(self) -> None:
@@ -87,6 +90,7 @@ class Controllers:
                 self._wake_event.clear()
                 for name in [name for name in self._queue if name not in self._syncing_crds]:
                     del self._queue[name]
+                    self._queue_metrics.get(name)
                     self._syncing_crds.add(name)
                     group.create_task(self._run_sync_task(name), name=f"definition-{name}")
 
@@ -95,6 +99,7 @@ class Controllers:
             await self._sync_and_requeue(name)
         finally:
             self._syncing_crds.discard(name)
+            self._queue_metrics.done(name)
             if name in self._queue:
                 self._wake_event.set()
 
@@ -109,6 +114,7 @@ class Controllers:
             log.exception("CRD %s could not be updated", name)
             delay = _RETRY_SECONDS * 10
         if delay:
+            self._queue_metrics.count_retry()
             asyncio.get_running_loop().call_later(delay, self._enqueue, name)
 
     async def reconcile(self, name: str) -> float:

@@ -14,9 +14,10 @@ import time
 from collections.abc import Callable, Iterable
 
 from prometheus_client import REGISTRY, Metric
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from control_plane.apiserver.authentication import interface
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 MAX_ENTRIES = 8192
 _BUCKET_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -29,23 +30,14 @@ class CacheMetrics:
         self.request_counts = {"hit": 0, "miss": 0}
         self.fetch_counts = {"ok": 0, "error": 0}
         self.active_fetch_counts = {"blocked": 0, "in_flight": 0}
-        self._latency_buckets = {
-            "hit": [0] * (len(_BUCKET_BOUNDS) + 1),
-            "miss": [0] * (len(_BUCKET_BOUNDS) + 1),
-        }
-        self._latency_sums = {"hit": 0.0, "miss": 0.0}
+        self._miss_latencies = Histogram(_BUCKET_BOUNDS)
 
     def record_hit(self) -> None:
         self.request_counts["hit"] += 1
-        self._latency_buckets["hit"][0] += 1
 
     def record_miss(self, seconds: float) -> None:
         self.request_counts["miss"] += 1
-        self._latency_sums["miss"] += seconds
-        bucket = next(
-            (i for i, upper_bound in enumerate(_BUCKET_BOUNDS) if seconds <= upper_bound), len(_BUCKET_BOUNDS)
-        )
-        self._latency_buckets["miss"][bucket] += 1
+        self._miss_latencies.observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
         requests = CounterMetricFamily("authentication_token_cache_request", "", labels=("status",))
@@ -62,16 +54,9 @@ class CacheMetrics:
         for status, number in self.active_fetch_counts.items():
             active_fetches.add_metric((status,), number)
         yield active_fetches
-        seconds = HistogramMetricFamily(
-            "authentication_token_cache_request_duration_seconds", "", labels=("status",)
-        )
-        for status, counts in self._latency_buckets.items():
-            cumulative_count = 0
-            buckets: list[tuple[str, float]] = []
-            for upper_bound, count in zip((*map(str, _BUCKET_BOUNDS), "+Inf"), counts, strict=True):
-                cumulative_count += count
-                buckets.append((upper_bound, float(cumulative_count)))
-            seconds.add_metric((status,), buckets, self._latency_sums[status])
+        seconds = HistogramFamily("authentication_token_cache_request_duration_seconds", "", ("status",))
+        seconds.add_histogram(("hit",), Histogram(_BUCKET_BOUNDS).with_unrecorded(self.request_counts["hit"]))
+        seconds.add_histogram(("miss",), self._miss_latencies)
         yield seconds
 
 

@@ -6,14 +6,13 @@ Source: k8s.io/apiserver/pkg/authentication/request/x509/x509.go (CommonNameUser
 from __future__ import annotations
 
 import time
-from bisect import bisect_left
 from collections.abc import Callable, Iterable
 
 from prometheus_client import REGISTRY, Metric
-from prometheus_client.core import HistogramMetricFamily
 
 from control_plane.apiserver import request
 from control_plane.apiserver.authentication import interface
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 from control_plane.lib.tls import chain_verification, client_users
 
 CREDENTIAL_ID = client_users.CREDENTIAL_ID
@@ -29,27 +28,16 @@ class _CertificateExpiryCollector:
     """Collects a histogram of the remaining lifetime of client certificates."""
 
     def __init__(self) -> None:
-        self._bucket_counts = [0] * (len(_BUCKET_BOUNDS) + 1)
-        self._sum_seconds = 0.0
-
-    def observe(self, seconds: float) -> None:
-        self._bucket_counts[bisect_left(_BUCKET_BOUNDS, seconds)] += 1
-        self._sum_seconds += seconds
+        self._histogram = Histogram(tuple(map(float, _BUCKET_BOUNDS)))
+        self.observe = self._histogram.observe
 
     def collect(self) -> Iterable[Metric]:
-        cumulative_count = 0
-        buckets: list[tuple[str, float]] = []
-        for upper_bound, count in zip(
-            (*map(float, _BUCKET_BOUNDS), "+Inf"), self._bucket_counts, strict=True
-        ):
-            cumulative_count += count
-            buckets.append((str(upper_bound), float(cumulative_count)))
-        yield HistogramMetricFamily(
+        family = HistogramFamily(
             "apiserver_client_certificate_expiration_seconds",
             "Distribution of the remaining lifetime on the certificate used to authenticate a request.",
-            buckets,
-            self._sum_seconds,
         )
+        family.add_histogram((), self._histogram)
+        yield family
 
 
 EXPIRY_COLLECTOR = _CertificateExpiryCollector()

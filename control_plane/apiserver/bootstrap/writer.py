@@ -7,13 +7,16 @@ Source: the loopback client in kubernetes/pkg/controlplane.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+import time
+from collections.abc import Callable, Iterator
 
 from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver import request
 from control_plane.apiserver.registry.interface import DeleteOptions, Registries, Registry
 from control_plane.apiserver.storage.interface import Entry
+from control_plane.lib.metrics import rest_client
 
 USER = request.UserInfo("system:apiserver", groups=(request.MASTERS_GROUP,))
 
@@ -80,7 +83,8 @@ class Writer:
         """Reads an object from this server's cache."""
         context = self._request_context(resource, "get", namespace, name)
         try:
-            reply = await self._lookup_registry(resource).get(context, namespace, name, "0")
+            with _counted_request("GET"):
+                reply = await self._lookup_registry(resource).get(context, namespace, name, "0")
         except errors.StatusError as error:
             if errors.is_not_found(error):
                 return None
@@ -94,13 +98,14 @@ class Writer:
         obj_copy = {**obj, "metadata": dict(obj["metadata"])}
         registry.apply_defaults(obj_copy)
         try:
-            await registry.create(
-                self._request_context(resource, "create", namespace, name),
-                namespace,
-                "",
-                obj_copy,
-                _skip_admission,
-            )
+            with _counted_request("POST", "201"):
+                await registry.create(
+                    self._request_context(resource, "create", namespace, name),
+                    namespace,
+                    "",
+                    obj_copy,
+                    _skip_admission,
+                )
         except errors.StatusError as error:
             if errors.is_already_exists(error):
                 return False
@@ -123,13 +128,14 @@ class Writer:
             assert old is not None
             return change(old)
 
-        await registry.update(
-            self._request_context(resource, "update", namespace, name),
-            namespace,
-            name,
-            apply_change,
-            _skip_admission,
-        )
+        with _counted_request("PUT"):
+            await registry.update(
+                self._request_context(resource, "update", namespace, name),
+                namespace,
+                name,
+                apply_change,
+                _skip_admission,
+            )
 
     async def create_or_update(
         self, resource: ResourceId, desired: Object, change: Callable[[Object], Object | None]
@@ -147,12 +153,27 @@ class Writer:
     async def delete(self, resource: ResourceId, namespace: str, name: str) -> None:
         context = self._request_context(resource, "delete", namespace, name)
         try:
-            await self._lookup_registry(resource).delete(
-                context, namespace, name, DeleteOptions(), _skip_admission
-            )
+            with _counted_request("DELETE"):
+                await self._lookup_registry(resource).delete(
+                    context, namespace, name, DeleteOptions(), _skip_admission
+                )
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise
+
+
+@contextlib.contextmanager
+def _counted_request(method: str, success_code: str = "200") -> Iterator[None]:
+    """Counts a call in ``rest_client_*``, where upstream has the requests of its loopback client."""
+    started_at, code = time.monotonic(), "<error>"
+    try:
+        yield
+        code = success_code
+    except errors.StatusError as error:
+        code = str(error.code)
+        raise
+    finally:
+        rest_client.observe_request("loopback", method, code, time.monotonic() - started_at)
 
 
 async def _skip_admission(new: Object | None, old: Object | None) -> None:

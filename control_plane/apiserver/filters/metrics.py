@@ -6,17 +6,18 @@ Source: k8s.io/apiserver/pkg/endpoints/metrics/metrics.go.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
-    HistogramMetricFamily,
     Metric,
 )
 
 from control_plane.api import scheme
 from control_plane.apiserver.filters.exchange import Exchange
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 DURATION_BUCKETS = (
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
@@ -24,45 +25,37 @@ DURATION_BUCKETS = (
 )  # fmt: skip
 SIZE_BUCKETS = (1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9)
 #: Deprecated resources that are served, and the release that removes them, where that is known.
-DEPRECATED = {("", "v1", "componentstatuses"): ""}
+DEPRECATED = {("", "v1", "componentstatuses"): "", ("", "v1", "endpoints"): ""}
 _METHODS = frozenset(("CONNECT", "DELETE", "GET", "PATCH", "POST", "PUT"))
-_CONNECT_SUBRESOURCES = frozenset(("attach", "exec", "portforward", "proxy"))
+_CONNECT_SUBRESOURCES = frozenset(("attach", "exec", "log", "portforward", "proxy"))
+_VERB_LABELS = {
+    "create": "POST",
+    "delete": "DELETE",
+    "deletecollection": "DELETE",
+    "get": "GET",
+    "list": "LIST",
+    "update": "PUT",
+    "watch": "WATCH",
+}
+_KEY_LABELS = ("verb", "group", "version", "resource", "subresource", "scope")
 
 #: verb, group, version, resource, subresource, scope
 Key = tuple[str, str, str, str, str, str]
 
 
-class _Histogram:
-    """A histogram that ``RequestMetrics.observe`` updates inline, to avoid call overhead."""
-
-    __slots__ = ("_bucket_bounds", "bucket_counts", "observed_sum")
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self._bucket_bounds = bounds
-        self.bucket_counts = [0] * (len(bounds) + 1)
-        self.observed_sum = 0.0
-
-    def cumulative_buckets(self) -> list[tuple[str, float]]:
-        result: list[tuple[str, float]] = []
-        cumulative_count = 0
-        for upper_bound, count in zip(self._bucket_bounds, self.bucket_counts, strict=False):
-            cumulative_count += count
-            result.append((str(upper_bound), float(cumulative_count)))
-        result.append(("+Inf", float(cumulative_count + self.bucket_counts[-1])))
-        return result
-
-
 class _Series:
-    """The histograms of one key. ``sli_histogram``: durations without the time in queues."""
+    """The metrics of the requests with one key that are dry runs, or that are not.
 
-    __slots__ = ("duration_histogram", "size_histogram", "sli_histogram")
+    ``sli_histogram`` has the durations without the time in queues and admission webhooks.
+    """
+
+    __slots__ = ("counts_by_status", "duration_histogram", "size_histogram", "sli_histogram")
 
     def __init__(self) -> None:
-        self.duration_histogram, self.sli_histogram = (
-            _Histogram(DURATION_BUCKETS),
-            _Histogram(DURATION_BUCKETS),
-        )
-        self.size_histogram = _Histogram(SIZE_BUCKETS)
+        self.counts_by_status: defaultdict[int, int] = defaultdict(int)
+        self.duration_histogram = Histogram(DURATION_BUCKETS)
+        self.sli_histogram = Histogram(DURATION_BUCKETS)
+        self.size_histogram = Histogram(SIZE_BUCKETS)
 
 
 class RequestMetrics:
@@ -73,21 +66,25 @@ class RequestMetrics:
     """
 
     def __init__(
-        self, inflight: Mapping[str, int], find_resource: Callable[[str, str, str], scheme.Resource | None]
+        self,
+        inflight: Mapping[str, int],
+        find_resource: Callable[[str, str, str], scheme.Resource | None],
+        is_deprecated_crd_version: Callable[[str, str, str], bool] = lambda *_: False,
     ) -> None:
+        self._is_deprecated_crd_version = is_deprecated_crd_version
         self._in_flight_counts = inflight
         self._find_resource = find_resource
-        self._request_counts: dict[tuple[Key, int, bool], int] = {}
         self._series_by_key: dict[Key, _Series] = {}
+        self._dry_run_series_by_key: dict[Key, _Series] = {}
         self._long_running_counts: dict[Key, int] = {}
         self._abort_counts: dict[Key, int] = {}
-        self._termination_counts: dict[tuple[Key, int], int] = {}
 
     def series_key(self, exchange: Exchange) -> Key:
         info = exchange.info
         if not info.is_resource_request:
             return (_method_label(exchange), "", "", "", _path_label(info.path), "")
-        scope = "resource" if info.name else "namespace" if info.namespace else "cluster"
+        is_one_object = info.name or info.verb == "create"
+        scope = "resource" if is_one_object else "namespace" if info.namespace else "cluster"
         resource = self._find_resource(info.group, info.version, info.resource)
         if resource is None or (info.subresource and resource.subresource(info.subresource) is None):
             return (_verb_label(exchange), "", "", "", "", scope)
@@ -105,42 +102,38 @@ class RequestMetrics:
 
     def prune_unserved_series(self) -> None:
         """Removes the series of resources that are no longer served."""
-        is_served = self._is_served
-        self._request_counts = {
-            entry: count for entry, count in self._request_counts.items() if is_served(entry[0])
-        }
-        self._termination_counts = {
-            entry: count for entry, count in self._termination_counts.items() if is_served(entry[0])
-        }
-        self._series_by_key = {key: series for key, series in self._series_by_key.items() if is_served(key)}
-        for counts in (self._long_running_counts, self._abort_counts):
-            for key in [key for key in counts if not is_served(key)]:
-                del counts[key]
+        tables = (
+            self._series_by_key,
+            self._dry_run_series_by_key,
+            self._long_running_counts,
+            self._abort_counts,
+        )
+        for table in tables:
+            for key in [key for key in table if not self._is_served(key)]:
+                del table[key]
 
     def observe(self, exchange: Exchange, key: Key, status: int, seconds: float) -> None:
-        dry_run = exchange.context is not None and exchange.context.dry_run
-        total = (key, status, dry_run)
-        count = self._request_counts.get(total, 0)
-        if not count and not self._is_served(key):  # The resource was removed meanwhile.
-            key = (key[0], "", "", "", "", key[5])
-            total = (key, status, dry_run)
-            count = self._request_counts.get(total, 0)
-        self._request_counts[total] = count + 1
+        context = exchange.context
+        table = (
+            self._dry_run_series_by_key if context is not None and context.dry_run else self._series_by_key
+        )
+        series = table.get(key)
+        if series is None:
+            if not self._is_served(key):  # The resource was removed meanwhile.
+                key = (key[0], "", "", "", "", key[5])
+            series = table.get(key) or table.setdefault(key, _Series())
+        series.counts_by_status[status] += 1
         if exchange.request.timed_out:
             self._abort_counts[key] = self._abort_counts.get(key, 0) + 1
-        if status in (429, 503, 504):
-            termination_key = (key, status)
-            self._termination_counts[termination_key] = self._termination_counts.get(termination_key, 0) + 1
-        if exchange.long_running:
-            return
-        series = self._series_by_key.get(key)
-        if series is None:
-            series = self._series_by_key[key] = _Series()
+        # The histograms are updated inline, because every request comes here.
         bucket = bisect_left(DURATION_BUCKETS, seconds)
         series.duration_histogram.bucket_counts[bucket] += 1
         series.duration_histogram.observed_sum += seconds
-        if exchange.queue_wait_seconds:
-            seconds -= exchange.queue_wait_seconds
+        if exchange.long_running:
+            return
+        if exchange.queue_wait_seconds or (context is not None and context.webhook_seconds):
+            waited = exchange.queue_wait_seconds + (context.webhook_seconds if context is not None else 0.0)
+            seconds = max(0.0, seconds - waited)
             bucket = bisect_left(DURATION_BUCKETS, seconds)
         series.sli_histogram.bucket_counts[bucket] += 1
         series.sli_histogram.observed_sum += seconds
@@ -150,45 +143,9 @@ class RequestMetrics:
             series.size_histogram.observed_sum += sent_bytes
 
     def collect(self) -> Iterable[Metric]:
-        names = ("verb", "group", "version", "resource", "subresource", "scope")
-        component = ("apiserver",)
-        total = CounterMetricFamily(
-            "apiserver_request",
-            "Counter of apiserver requests broken out for each verb, dry run value, group, version, "
-            "resource, scope, component, and HTTP response code.",
-            labels=(*names, "component", "code", "dry_run"),
-        )
-        for (key, code, dry_run), count in self._request_counts.items():
-            total.add_metric((*key, *component, str(code), "All" if dry_run else ""), count)
-        yield total
-        durations = HistogramMetricFamily(
-            "apiserver_request_duration_seconds",
-            "Response latency distribution in seconds for each verb, group, version, resource, subresource, "
-            "scope and component.",
-            labels=(*names, "component"),
-        )
-        for key, series in self._series_by_key.items():
-            durations.add_metric(
-                (*key, *component),
-                series.duration_histogram.cumulative_buckets(),
-                series.duration_histogram.observed_sum,
-            )
-        yield durations
-        yield self._sli_duration_metric(names)
-        sizes = HistogramMetricFamily(
-            "apiserver_response_sizes",
-            "Response size distribution in bytes for each group, version, verb, resource, subresource, "
-            "scope.",
-            labels=(*names, "component"),
-        )
-        for key, series in self._series_by_key.items():
-            if series.size_histogram.observed_sum:
-                sizes.add_metric(
-                    (*key, *component),
-                    series.size_histogram.cumulative_buckets(),
-                    series.size_histogram.observed_sum,
-                )
-        yield sizes
+        names, component = _KEY_LABELS, ("apiserver",)
+        yield from self._count_metrics()
+        yield from self._histogram_metrics()
         running_metric = GaugeMetricFamily(
             "apiserver_longrunning_requests",
             "Gauge of all active long-running apiserver requests.",
@@ -205,14 +162,6 @@ class RequestMetrics:
         for key, count in self._abort_counts.items():
             aborted_metric.add_metric(key, count)
         yield aborted_metric
-        terminated_metric = CounterMetricFamily(
-            "apiserver_request_terminations",
-            "Number of requests which apiserver terminated in self-defense.",
-            labels=(*names, "component", "code"),
-        )
-        for (key, code), count in self._termination_counts.items():
-            terminated_metric.add_metric((*key, *component, str(code)), count)
-        yield terminated_metric
         yield self._deprecated_apis_metric()
         inflight_metric = GaugeMetricFamily(
             "apiserver_current_inflight_requests",
@@ -223,21 +172,57 @@ class RequestMetrics:
             inflight_metric.add_metric((request_kind,), number)
         yield inflight_metric
 
-    def _sli_duration_metric(self, names: tuple[str, ...]) -> Metric:
-        """The durations without the time spent in queues of priority and fairness."""
-        family = HistogramMetricFamily(
+    def _count_metrics(self) -> Iterable[Metric]:
+        total = CounterMetricFamily(
+            "apiserver_request",
+            "Counter of apiserver requests broken out for each verb, dry run value, group, version, "
+            "resource, scope, component, and HTTP response code.",
+            labels=(*_KEY_LABELS, "component", "code", "dry_run"),
+        )
+        termination_counts: defaultdict[tuple[str, ...], int] = defaultdict(int)
+        for dry_run, table in (("", self._series_by_key), ("All", self._dry_run_series_by_key)):
+            for key, series in table.items():
+                for status, count in series.counts_by_status.items():
+                    total.add_metric((*key, "apiserver", str(status), dry_run), count)
+                    if status in (429, 503, 504):
+                        termination_counts[*key, "apiserver", str(status)] += count
+        terminations = CounterMetricFamily(
+            "apiserver_request_terminations",
+            "Number of requests which apiserver terminated in self-defense.",
+            labels=(*_KEY_LABELS, "component", "code"),
+        )
+        for labels, count in termination_counts.items():
+            terminations.add_metric(labels, count)
+        return total, terminations
+
+    def _histogram_metrics(self) -> Iterable[Metric]:
+        durations = HistogramFamily(
+            "apiserver_request_duration_seconds",
+            "Response latency distribution in seconds for each verb, dry run value, group, version, "
+            "resource, subresource, scope and component.",
+            (*_KEY_LABELS, "component", "dry_run"),
+        )
+        sli_durations = HistogramFamily(
             "apiserver_request_sli_duration_seconds",
             "Response latency distribution (not counting webhook duration and priority & fairness queue wait "
             "times) in seconds for each verb, group, version, resource, subresource, scope and component.",
-            labels=(*names, "component"),
+            (*_KEY_LABELS, "component"),
+        )
+        sizes = HistogramFamily(
+            "apiserver_response_sizes",
+            "Response size distribution in bytes for each group, version, verb, resource, subresource, "
+            "scope.",
+            (*_KEY_LABELS, "component"),
         )
         for key, series in self._series_by_key.items():
-            family.add_metric(
-                (*key, "apiserver"),
-                series.sli_histogram.cumulative_buckets(),
-                series.sli_histogram.observed_sum,
-            )
-        return family
+            durations.add_histogram((*key, "apiserver", ""), series.duration_histogram)
+            if series.sli_histogram.count:
+                sli_durations.add_histogram((*key, "apiserver"), series.sli_histogram)
+            if series.size_histogram.observed_sum:
+                sizes.add_histogram((*key, "apiserver"), series.size_histogram)
+        for key, series in self._dry_run_series_by_key.items():
+            durations.add_histogram((*key, "apiserver", "All"), series.duration_histogram)
+        return durations, sli_durations, sizes
 
     def _deprecated_apis_metric(self) -> Metric:
         family = GaugeMetricFamily(
@@ -246,9 +231,12 @@ class RequestMetrics:
             "subresource, and removed_release.",
             labels=("group", "version", "resource", "subresource", "removed_release"),
         )
-        deprecated_apis = {key[1:5] for key, _, _ in self._request_counts if key[1:4] in DEPRECATED}
+        keys = (*self._series_by_key, *self._dry_run_series_by_key, *self._long_running_counts)
+        deprecated_apis = {
+            key[1:5] for key in keys if key[1:4] in DEPRECATED or self._is_deprecated_crd_version(*key[1:4])
+        }
         for group, version, resource, subresource in sorted(deprecated_apis):
-            removed_release = DEPRECATED[group, version, resource]
+            removed_release = DEPRECATED.get((group, version, resource), "")
             family.add_metric((group, version, resource, subresource, removed_release), 1)
         return family
 
@@ -257,17 +245,10 @@ def _verb_label(exchange: Exchange) -> str:
     info = exchange.info
     if info.subresource in _CONNECT_SUBRESOURCES:
         return "CONNECT"
-    match info.verb:
-        case "list" | "watch" | "patch" | "get" | "delete":
-            return info.verb.upper()
-        case "create":
-            return "POST"
-        case "update":
-            return "PUT"
-        case "deletecollection":
-            return "DELETECOLLECTION"
-        case _:
-            return _method_label(exchange)
+    if info.verb == "patch":
+        is_apply = exchange.request.headers.get("content-type", "").startswith("application/apply-patch+")
+        return "APPLY" if is_apply else "PATCH"
+    return _VERB_LABELS.get(info.verb) or _method_label(exchange)
 
 
 def _method_label(exchange: Exchange) -> str:

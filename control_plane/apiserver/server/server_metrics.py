@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from control_plane.apiserver import offloading, version
+from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints.health import HealthChecks
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.server.worker_metrics import Workers
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class ServerMetrics:
-    """Collects the build information, start time and stored object counts."""
+    """Collects the start time, feature gates and stored object counts."""
 
     def __init__(
         self, store: Store, catalog: Catalog, gates: Mapping[str, bool], disabled: Sequence[str] = ()
@@ -36,27 +36,6 @@ class ServerMetrics:
         self._start_time = time.time()
 
     def collect(self) -> Iterable[Metric]:
-        info = version.version_info()
-        labels = {
-            "major": "major",
-            "minor": "minor",
-            "git_version": "gitVersion",
-            "git_commit": "gitCommit",
-            "git_tree_state": "gitTreeState",
-            "build_date": "buildDate",
-            "go_version": "goVersion",
-            "compiler": "compiler",
-            "platform": "platform",
-        }
-        build = GaugeMetricFamily(
-            "kubernetes_build_info",
-            "A metric with a constant '1' value labeled by major, minor, git version, git commit, git tree "
-            "state, build date, Go version, and compiler from which Kubernetes was built, and platform on "
-            "which it is running.",
-            labels=tuple(labels),
-        )
-        build.add_metric([str(info[field]) for field in labels.values()], 1)
-        yield build
         yield GaugeMetricFamily(
             "apiserver_process_start_time_seconds", "Start time of the API server.", value=self._start_time
         )
@@ -157,6 +136,7 @@ class MetricsEndpoints:
             if self._worker_metrics is None
             else await self._worker_metrics.collect(name, collect_local)
         )
-        # Collectors read the server's state, so only the formatting may leave the event loop.
-        families = list(collected_metrics)
-        return metrics.CONTENT_TYPE, await offloading.offload("metrics", metrics.render_families, families)
+        # Collectors read the server's state, so they run without a pause. Formatting takes far longer, but a
+        # thread would compete with a busy loop for the GIL at each of the loop's system calls.
+        pieces = metrics.render_pieces(list(collected_metrics))
+        return metrics.CONTENT_TYPE, b"".join(await offloading.paced_map(bytes, pieces))

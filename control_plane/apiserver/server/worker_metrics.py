@@ -18,6 +18,8 @@ from prometheus_client.core import Metric
 from prometheus_client.samples import Sample
 
 from control_plane.api import errors
+from control_plane.apiserver import offloading
+from control_plane.lib.metrics.histogram import HistogramFamily, Series
 
 Collect = Callable[[], Iterable[Metric]]
 Join = Callable[[float, float], float]
@@ -50,45 +52,72 @@ _MERGE_FUNCTIONS: Mapping[str, Join] = {
 
 
 class Family(msgspec.Struct, array_like=True):
-    """A metric with its samples: name, labels, value."""
+    """A metric with its samples: name, labels, value. A ``HistogramFamily`` has ``histograms`` instead."""
 
     name: str
     documentation: str
     type: str
     samples: list[tuple[str, dict[str, str], float]]
+    histograms: list[Series] = []
 
 
 _decode = msgspec.msgpack.Decoder(list[Family]).decode
 
 
 def encode(metrics: Iterable[Metric]) -> bytes:
-    return msgspec.msgpack.encode(
-        [
-            Family(metric.name, metric.documentation, metric.type, [sample[:3] for sample in metric.samples])
-            for metric in metrics
-        ]
-    )
+    return msgspec.msgpack.encode(list(map(_to_family, metrics)))
+
+
+def _to_family(metric: Metric) -> Family:
+    if isinstance(metric, HistogramFamily) and metric.series:
+        return Family(metric.name, metric.documentation, metric.type, [], metric.series)
+    return Family(metric.name, metric.documentation, metric.type, [sample[:3] for sample in metric.samples])
 
 
 def merge_worker_metrics(documents: Iterable[Iterable[Family]]) -> list[Metric]:
     """Merges the workers' metrics into one value for each series."""
-    metrics: dict[str, Metric] = {}
-    values: dict[str, dict[tuple[str, tuple[tuple[str, str], ...]], float]] = {}
+    return list(map(_merge_families, _group_by_metric(documents)))
+
+
+def _group_by_metric(documents: Iterable[Iterable[Family]]) -> Iterable[list[Family]]:
+    groups: dict[tuple[str, str], list[Family]] = {}
     for family in chain.from_iterable(documents):
-        if family.name not in metrics:
-            metrics[family.name] = Metric(family.name, family.documentation, family.type)
-            values[family.name] = {}
-        series = values[family.name]
-        merge_function: Join = _MERGE_FUNCTIONS.get(
-            family.name, max if family.name.endswith(_GLOBAL_SUFFIXES) else operator.add
+        # A counter's name lacks its suffix here, so a gauge can have the same one.
+        groups.setdefault((family.name, family.type), []).append(family)
+    return groups.values()
+
+
+def _merge_families(families: list[Family]) -> Metric:
+    if any(family.histograms for family in families):
+        return _merge_histograms(families)
+    first = families[0]
+    merge_function: Join = _MERGE_FUNCTIONS.get(
+        first.name, max if first.name.endswith(_GLOBAL_SUFFIXES) else operator.add
+    )
+    merged: dict[tuple[str, ...], Sample] = {}
+    for name, labels, value in chain.from_iterable(family.samples for family in families):
+        key = name, *labels.values()
+        merged[key] = Sample(
+            name, labels, merge_function(merged[key].value, value) if key in merged else value
         )
-        for name, labels, value in family.samples:
-            key = name, tuple(labels.items())
-            series[key] = merge_function(series[key], value) if key in series else value
-    for name, metric in metrics.items():
-        for (sample, pairs), value in values[name].items():
-            metric.samples.append(Sample(sample, dict(pairs), value))
-    return list(metrics.values())
+    metric = Metric(first.name, first.documentation, first.type)
+    metric.samples = list(merged.values())
+    return metric
+
+
+def _merge_histograms(families: list[Family]) -> Metric:
+    merged: dict[tuple[str, ...], Series] = {}
+    for series in chain.from_iterable(family.histograms for family in families):
+        key = tuple(series.labels.values())
+        other = merged.setdefault(key, series)
+        if other is not series:
+            counts = list(map(operator.add, other.bucket_counts, series.bucket_counts))
+            merged[key] = Series(
+                series.labels, series.bounds, counts, other.observed_sum + series.observed_sum
+            )
+    metric = HistogramFamily(families[0].name, families[0].documentation)
+    metric.series = list(merged.values())
+    return metric
 
 
 class Workers:
@@ -123,9 +152,13 @@ class Workers:
                 responses = await asyncio.gather(
                     *(self._query_worker(worker, name) for worker in self._other_workers)
                 )
-            return merge_worker_metrics(map(_decode, (encode(collect_local()), *responses)))
+            documents = await offloading.paced_map(_decode, responses)
         except (OSError, msgspec.DecodeError) as error:
             raise errors.service_unavailable("a worker process did not report its metrics") from error
+        await offloading.Pacer().pause()
+        local_document = list(map(_to_family, collect_local()))
+        await offloading.Pacer().pause()
+        return await offloading.paced_map(_merge_families, _group_by_metric([local_document, *documents]))
 
     async def _query_worker(self, worker_index: int, name: str) -> bytes:
         reader, writer = await asyncio.open_unix_connection(self._socket_path(worker_index))

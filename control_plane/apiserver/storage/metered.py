@@ -10,14 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
-    HistogramMetricFamily,
     Metric,
 )
 
@@ -32,6 +30,7 @@ from control_plane.apiserver.storage.interface import (
     KeyValue,
     RevisionMismatch,
 )
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 log = logging.getLogger(__name__)
 
@@ -45,11 +44,10 @@ _ROOT = "/registry/"
 
 
 class _Operation:
-    __slots__ = ("bucket_counts", "error_count", "total_seconds")
+    __slots__ = ("error_count", "latencies")
 
     def __init__(self) -> None:
-        self.bucket_counts = [0] * (len(_BOUNDS) + 1)
-        self.total_seconds = 0.0
+        self.latencies = Histogram(_BOUNDS)
         self.error_count = 0
 
 
@@ -95,8 +93,7 @@ class MeteredBackend:
             stats = self._operation_stats.get(name)
             if stats is None:
                 stats = self._operation_stats[name] = _Operation()
-            stats.bucket_counts[bisect_left(_BOUNDS, seconds)] += 1
-            stats.total_seconds += seconds
+            stats.latencies.observe(seconds)
             if has_failed:
                 stats.error_count += 1
 
@@ -154,7 +151,7 @@ class MeteredBackend:
             size.add_metric(("etcd-0",), self._db_size_bytes)
         yield size
         labels = ("operation", "group", "resource")
-        duration = HistogramMetricFamily(
+        duration = HistogramFamily(
             "etcd_request_duration_seconds",
             "Etcd request latency in seconds for each operation and object type.",
             labels=labels,
@@ -171,15 +168,8 @@ class MeteredBackend:
         )
         for (operation, prefix), stats in self._operation_stats.items():
             values = (operation, *_group_resource_of_prefix(prefix))
-            buckets: list[tuple[str, float]] = []
-            cumulative_count = 0
-            for upper_bound, count in zip(_BOUNDS, stats.bucket_counts, strict=False):
-                cumulative_count += count
-                buckets.append((str(upper_bound), float(cumulative_count)))
-            cumulative_count += stats.bucket_counts[-1]
-            buckets.append(("+Inf", float(cumulative_count)))
-            duration.add_metric(values, buckets, stats.total_seconds)
-            requests.add_metric(values, cumulative_count)
+            duration.add_histogram(values, stats.latencies)
+            requests.add_metric(values, stats.latencies.count)
             if stats.error_count:
                 errors.add_metric(values, stats.error_count)
         yield duration

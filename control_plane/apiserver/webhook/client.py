@@ -22,6 +22,7 @@ from control_plane.apiserver import version
 from control_plane.apiserver.webhook import connection, credentials, error_messages
 from control_plane.apiserver.webhook.error_messages import CallFailed
 from control_plane.apiserver.webhook.resolver import ServiceResolver
+from control_plane.lib.metrics import rest_client
 
 #: The response size limit. A patch can hold a 3 MiB object twice, in base64.
 RESPONSE_LIMIT = limits.WEBHOOK_RESPONSE_BYTES
@@ -149,7 +150,12 @@ class WebhookClient:
 
     async def _post_with_retries(self, target: str, url: str, data: bytes, content_type: str) -> bytes:
         for attempt in range(_MAX_RETRIES + 1):
-            response = await self._post_once(target, url, data, content_type)
+            started_at, code = time.monotonic(), "<error>"
+            try:
+                response = await self._post_once(target, url, data, content_type)
+                code = str(response.status)
+            finally:
+                rest_client.observe_request(self._netloc, "POST", code, time.monotonic() - started_at)
             if 200 <= response.status < 300:
                 return response.body
             status_error = error_messages.from_error_response(

@@ -12,6 +12,7 @@ import logging
 from datetime import datetime
 
 import msgspec
+from prometheus_client import Counter
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError
@@ -45,6 +46,8 @@ log = logging.getLogger(__name__)
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
 LEASE_NAMESPACE = "kube-node-lease"
+
+_EVICTIONS = Counter("node_collector_evictions", "Nodes that were tainted to evict their pods.", ["zone"])
 
 #: (condition, status) → taint with effect NoSchedule.
 CONDITION_TAINTS = {
@@ -117,6 +120,12 @@ def _outdated_beta_labels(node: v1.Node) -> dict[str, str]:
         for key in ("kubernetes.io/os", "kubernetes.io/arch")
         if key in labels and labels.get(f"beta.{key}") != labels[key]
     }
+
+
+def _zone_label(node: v1.Node) -> str:
+    """Returns the zone as upstream's metrics have it, with a NUL character between region and zone."""
+    region, _, zone = zone_of(node).partition(":")
+    return f"{region}:\0:{zone}" if region or zone else ""
 
 
 class _Health(msgspec.Struct):
@@ -192,6 +201,7 @@ class NodeLifecycleController:
     def _record_added_and_removed_nodes(self, nodes: list[v1.Node]) -> None:
         nodes_by_name = {name_of(node): node for node in nodes}
         for name in sorted(nodes_by_name.keys() - self._known_node_uids):
+            _EVICTIONS.labels(_zone_label(nodes_by_name[name]))  # A zone starts at 0.
             text = f"Node {name} event: Registered Node {name} in Controller"
             self._record_node_event(nodes_by_name[name], "RegisteredNode", text)
         for name in sorted(self._known_node_uids.keys() - nodes_by_name.keys()):
@@ -341,6 +351,8 @@ class NodeLifecycleController:
             if labels:
                 patch["metadata"]["labels"] = labels
             await self._client.patch(NODES, name, patch)
+            if desired_taint and not MANAGED_NO_EXECUTE & current_keys:
+                _EVICTIONS.labels(_zone_label(node)).inc()
         return requeue_after
 
     def _rate_limit_delay(self, node: v1.Node) -> float | None:

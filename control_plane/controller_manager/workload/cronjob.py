@@ -22,6 +22,7 @@ from control_plane.api.meta import (
     name_of,
     namespace_of,
     new_controller_reference,
+    parse_time,
     resource_version_of,
     uid_of,
 )
@@ -30,6 +31,7 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
+from control_plane.controller_manager.workload import job_metrics
 from control_plane.controller_manager.workload.cronjob_schedule import (
     most_recent_schedule,
     seconds_to_next_schedule,
@@ -347,14 +349,16 @@ class CronJobController:
         if policy == "Replace":
             for item in active_jobs:
                 await self._delete_job(cron_job, item, status)
-        created_job = await self._create_job(cron_job, job_from_template(cron_job, due_run.at, zone))
+        created_job = await self._create_job(
+            cron_job, job_from_template(cron_job, due_run.at, zone), due_run.at
+        )
         if created_job is None:
             return wait_seconds
         status["active"] = [*(status.get("active") or ()), _job_reference(created_job)]
         status["lastScheduleTime"] = format_time(due_run.at)
         return wait_seconds
 
-    async def _create_job(self, cron_job: v1.CronJob, body: v1.Job) -> v1.Job | None:
+    async def _create_job(self, cron_job: v1.CronJob, body: v1.Job, due_at: datetime) -> v1.Job | None:
         """Creates the Job, or returns the one from an earlier sync whose status update failed."""
         try:
             created_job: v1.Job = await self._client.create(JOBS, body)
@@ -371,6 +375,8 @@ class CronJobController:
             self._recorder.event(cron_job, "Warning", "FailedCreate", f"Error creating job: {error.message}")
             raise
         self._job_informer.cache_own_write(created_job)
+        created_at = parse_time(metadata(created_job)["creationTimestamp"])
+        job_metrics.CREATION_SKEW.observe((created_at - due_at).total_seconds())
         self._recorder.event(cron_job, "Normal", "SuccessfulCreate", f"Created job {name_of(created_job)}")
         return created_job
 

@@ -41,6 +41,7 @@ from control_plane.controller_manager.workload import (
     job_backoff,
     job_completion,
     job_indexes,
+    job_metrics,
     job_pods,
     job_progress,
 )
@@ -126,9 +127,12 @@ class JobController:
                 job, [pod for pod in pods if job_pods.has_tracking_finalizer(pod)]
             )
             return None
-        return await self._sync_job(key, job, await self._ref_manager.claim_objects(job))
+        with job_metrics.measure_sync(job) as sync:
+            return await self._sync_job(key, job, await self._ref_manager.claim_objects(job), sync)
 
-    async def _sync_job(self, key: ObjectKey, job: v1.Job, pods: list[v1.Pod]) -> float | None:
+    async def _sync_job(
+        self, key: ObjectKey, job: v1.Job, pods: list[v1.Pod], sync: job_metrics.Sync
+    ) -> float | None:
         now = self._clock.now()
         self._failures_by_job.setdefault(key, job_backoff.Failures()).record_finished_pods(job, pods)
         is_suspended = bool(job["spec"].get("suspend"))
@@ -145,7 +149,7 @@ class JobController:
             await self._pod_batches.apply(job, delete=[pod for pod in pods if job_pods.is_pod_active(pod)])
         elif self._expectations.is_satisfied(key) and not is_deleting(job):
             try:
-                wait_seconds = await self._manage_pods(key, job, counts, pods)
+                wait_seconds = await self._manage_pods(key, job, counts, pods, sync)
             except Exception as error:
                 failure = error
             if is_suspended and failure is None:
@@ -163,11 +167,19 @@ class JobController:
         return wait_seconds
 
     async def _manage_pods(
-        self, key: ObjectKey, job: v1.Job, counts: job_progress.JobCounts, pods: list[v1.Pod]
+        self,
+        key: ObjectKey,
+        job: v1.Job,
+        counts: job_progress.JobCounts,
+        pods: list[v1.Pod],
+        sync: job_metrics.Sync,
     ) -> float | None:
         """Creates and deletes pods. Returns the remaining backoff in seconds, if any."""
         active_pods = [pod for pod in pods if job_pods.is_pod_active(pod)]
+        sync.action = "tracking"
         if job["spec"].get("suspend"):
+            if active_pods:
+                sync.action = "pods_deleted"
             await self._delete_excess_pods(job, active_pods)
             return None
         is_indexed = job_pods.is_indexed(job)
@@ -178,6 +190,7 @@ class JobController:
             active_pods.sort(key=job_deletion_rank)
             victims.extend(active_pods[: len(active_pods) - desired_count])
         if victims:
+            sync.action = "pods_deleted"
             await self._delete_excess_pods(job, victims[:MAX_PODS_PER_SYNC])
             return None
         missing_count = desired_count - len(active_pods)
@@ -186,6 +199,7 @@ class JobController:
             missing_count -= job_pods.count_pods(pods)[2]
         if missing_count <= 0:
             return None
+        sync.action = "pods_created"
         if is_indexed:
             return await self._create_indexed_pods(
                 key, job, counts, pods, min(missing_count, MAX_PODS_PER_SYNC), only_failed
@@ -288,6 +302,7 @@ class JobController:
                 raise
             self._job_informer.cache_own_write(updated_job)
             self._record_events(original_job, old_status, status)
+            job_metrics.record_status_change(original_job, old_status, status)
         await self._remove_finalizers_and_requeue(job, counts.release)
 
     def _compute_status(

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from prometheus_client import Counter, Gauge, Histogram
 
+from control_plane.lib.metrics.histogram import exponential_buckets
+
+_SYNC_BUCKETS = exponential_buckets(0.001, 2, 15)
 #: The label ``ip_family``, by the name of the nftables family.
 IP_FAMILIES = {"ip": "IPv4", "ip6": "IPv6"}
 
 SYNC_SECONDS = Histogram(
-    "kubeproxy_sync_proxy_rules_duration_seconds", "SyncProxyRules latency in seconds", ["ip_family"]
+    "kubeproxy_sync_proxy_rules_duration_seconds",
+    "SyncProxyRules latency in seconds",
+    ["ip_family"],
+    buckets=_SYNC_BUCKETS,
 )
 _RESTORE_FAILURES = Counter(
     "kubeproxy_sync_proxy_rules_iptables_restore_failures",
@@ -45,12 +51,16 @@ LAST_QUEUED = Gauge(
     ["ip_family"],
 )
 FULL_SYNC_SECONDS = Histogram(
-    "kubeproxy_sync_full_proxy_rules_duration_seconds", "Duration of syncs of all Services", ["ip_family"]
+    "kubeproxy_sync_full_proxy_rules_duration_seconds",
+    "Duration of syncs of all Services",
+    ["ip_family"],
+    buckets=_SYNC_BUCKETS,
 )
 PARTIAL_SYNC_SECONDS = Histogram(
     "kubeproxy_sync_partial_proxy_rules_duration_seconds",
     "Duration of syncs of changed Services",
     ["ip_family"],
+    buckets=_SYNC_BUCKETS,
 )
 SERVICE_CHANGES = Counter("kubeproxy_sync_proxy_rules_service_changes", "Changes of Services")
 ENDPOINT_CHANGES = Counter("kubeproxy_sync_proxy_rules_endpoint_changes", "Changes of EndpointSlices")
@@ -63,4 +73,5 @@ CONNTRACK_SECONDS = Histogram(
     "kubeproxy_conntrack_reconciler_sync_duration_seconds",
     "Duration of stale UDP flow cleanups",
     ["ip_family"],
+    buckets=_SYNC_BUCKETS,
 )

@@ -198,6 +198,22 @@ def memory_stats(cgroup_root: str = "/sys/fs/cgroup") -> Memory:
     )
 
 
+def cpu_nanoseconds(cgroup_root: str = "/sys/fs/cgroup") -> int:
+    """The node's CPU time according to the root cgroup. In a container, /proc/stat describes the host.
+
+    Source: cadvisor's statistics for the container ``/``.
+    """
+    for line in _read_text_or_empty(os.path.join(cgroup_root, "cpu.stat")).splitlines():
+        name, _, value = line.partition(" ")
+        if name == "usage_usec":
+            return int(value) * 1000
+    if usage := _read_text_or_empty(os.path.join(cgroup_root, "cpuacct/cpuacct.usage")):
+        return int(usage)
+    # Before Linux 5.8 the root of cgroup v2 has no cpu.stat.
+    ticks = [int(field) for field in _read_text_or_empty("/proc/stat").split()[1:9]]
+    return (sum(ticks[:3]) + sum(ticks[5:8])) * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+
+
 def pid_stats() -> tuple[int, int]:
     """Returns the PID limit and the number of PIDs in use."""
     maximum = int(_read_text_or_empty("/proc/sys/kernel/pid_max") or 32768)

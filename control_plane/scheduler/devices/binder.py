@@ -48,6 +48,7 @@ log = logging.getLogger(__name__)
 _BY_POD = "extended-resources-of"
 #: Attempts to update a ResourceClaim, which its driver may be updating too.
 _MAX_ATTEMPTS = 5
+RESOURCES = (RESOURCE_CLAIMS, RESOURCE_SLICES, DEVICE_CLASSES, DEVICE_TAINT_RULES)
 
 
 def _index_by_owner_pod(claim: Object) -> list[str]:
@@ -87,8 +88,7 @@ class DeviceBinder:
         self._reservation_counts: Counter[str] = Counter()
         #: Pods that share a claim update it in turn, because a gang's pods would all conflict.
         self._locks_by_claim: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        resources = (RESOURCE_CLAIMS, RESOURCE_SLICES, DEVICE_CLASSES, DEVICE_TAINT_RULES)
-        self.informers = tuple(informers.informer(resource) for resource in resources)
+        self.informers = tuple(informers.informer(resource) for resource in RESOURCES)
         self._claim_informer, slices, classes, rules = self.informers
         self._claim_informer.add_index(_BY_POD, _index_by_owner_pod)
         self.devices = Devices(

@@ -7,15 +7,16 @@ Source: CoreDNS's plugins metrics and cache.
 
 from __future__ import annotations
 
-import itertools
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 import dns.rdatatype
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
+
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 _SIZES: Final = (0, 100, 200, 300, 400, 511, 1023, 2047, 4095, 8291, 16_000, 32_000, 48_000, 64_000)
 _SECONDS: Final = tuple(0.00025 * 2**exponent for exponent in range(16))
@@ -28,20 +29,11 @@ _TYPES: Final = {
 _SERVER: Final = {"server": "dns://:53", "zone": "."}
 _HEADER_BYTES: Final = 12
 _NO_ANSWERS: Final = b"\0\0"
+#: The name and type of an OPT record, whose eighth byte starts with the DNSSEC OK bit. Source: RFC 6891.
+_OPT_RECORD: Final = b"\0\0\x29"
 
 #: Over TCP, the query type, the rcode, the cache's part, and the buckets of the two sizes.
 _Key = tuple[bool, str, str, str, int, int]
-
-
-class _Histogram:
-    def __init__(self, bounds: Sequence[float]) -> None:
-        self.bucket_bounds = bounds
-        self.bucket_counts = [0] * (len(bounds) + 1)
-        self.observed_sum = 0.0
-
-    def add(self, bucket: int, count: int, total: float) -> None:
-        self.bucket_counts[bucket] += count
-        self.observed_sum += total
 
 
 class QueryMetrics(Collector):
@@ -51,7 +43,8 @@ class QueryMetrics(Collector):
         self._get_cache_entry_counts = cache_entries
         #: The number of responses, and the bytes of their queries and of themselves.
         self._totals_by_labels: defaultdict[_Key, list[int]] = defaultdict(lambda: [0, 0, 0])
-        self._duration_histogram = _Histogram(_SECONDS)
+        self._duration_histogram = Histogram(_SECONDS)
+        self._dnssec_ok_count = 0
 
     def count_response(
         self, query: bytes, response: bytes, rcode: str, tcp: bool, cached: bool = False
@@ -59,6 +52,8 @@ class QueryMetrics(Collector):
         """Counts a response and returns it."""
         type_at = query.find(0, _HEADER_BYTES) + 1
         query_size, response_size = len(query), len(response)
+        if query_size > type_at + 11 and query[type_at + 11] & 0x80:
+            self._dnssec_ok_count += query.startswith(_OPT_RECORD, type_at + 4)
         totals = self._totals_by_labels[
             tcp,
             _TYPES.get(query[type_at : type_at + 2], "other"),
@@ -74,16 +69,16 @@ class QueryMetrics(Collector):
 
     def observe_duration(self, seconds: float) -> None:
         """Records how long a counted response took. Those without a duration were sent at once."""
-        self._duration_histogram.add(bisect_left(_SECONDS, seconds), 1, seconds)
+        self._duration_histogram.observe(seconds)
 
     def collect(self) -> Iterator[Metric]:
         requests: Counter[tuple[str, ...]] = Counter()
         responses: Counter[tuple[str, ...]] = Counter()
         hits: Counter[tuple[str, ...]] = Counter({("success",): 0, ("denial",): 0})
-        request_sizes: dict[tuple[str, ...], _Histogram] = {
-            (proto,): _Histogram(_SIZES) for proto in ("udp", "tcp")
+        request_sizes: dict[tuple[str, ...], Histogram] = {
+            (proto,): Histogram(_SIZES) for proto in ("udp", "tcp")
         }
-        response_sizes = {proto: _Histogram(_SIZES) for proto in request_sizes}
+        response_sizes = {proto: Histogram(_SIZES) for proto in request_sizes}
         for key, (count, query_bytes, response_bytes) in list(self._totals_by_labels.items()):
             is_tcp, query_type, rcode, is_cached, query_bucket, response_bucket = key
             proto = "tcp" if is_tcp else "udp"
@@ -93,15 +88,13 @@ class QueryMetrics(Collector):
                 hits[is_cached,] += count
             request_sizes[proto,].add(query_bucket, count, query_bytes)
             response_sizes[proto,].add(response_bucket, count, response_bytes)
-        durations = _Histogram(_SECONDS)
-        durations.bucket_counts, durations.observed_sum = (
-            list(self._duration_histogram.bucket_counts),
-            self._duration_histogram.observed_sum,
-        )
-        durations.add(0, max(0, requests.total() - sum(self._duration_histogram.bucket_counts)), 0.0)
+        durations = self._duration_histogram.with_unrecorded(requests.total())
         misses = requests.total() - hits.total()
 
         yield _build_counter_metric("dns_requests", "DNS requests.", ("proto", "type"), requests)
+        yield _build_counter_metric(
+            "dns_do_requests", "DNS requests with the DNSSEC OK bit.", (), {(): self._dnssec_ok_count}
+        )
         yield _build_counter_metric("dns_responses", "DNS responses.", ("rcode",), responses)
         yield _build_histogram_metric(
             "dns_request_size_bytes", "Sizes of requests.", ("proto",), request_sizes
@@ -131,11 +124,9 @@ def _build_counter_metric(
 
 
 def _build_histogram_metric(
-    name: str, text: str, labels: Iterable[str], values: Mapping[tuple[str, ...], _Histogram]
+    name: str, text: str, labels: Iterable[str], values: Mapping[tuple[str, ...], Histogram]
 ) -> Metric:
-    family = HistogramMetricFamily(f"coredns_{name}", text, labels=[*_SERVER, *labels])
+    family = HistogramFamily(f"coredns_{name}", text, labels=[*_SERVER, *labels])
     for label_values, histogram in values.items():
-        bounds = [*(f"{upper_bound:g}" for upper_bound in histogram.bucket_bounds), "+Inf"]
-        buckets = list(zip(bounds, itertools.accumulate(histogram.bucket_counts), strict=True))
-        family.add_metric([*_SERVER.values(), *label_values], buckets, histogram.observed_sum)
+        family.add_histogram([*_SERVER.values(), *label_values], histogram)
     return family

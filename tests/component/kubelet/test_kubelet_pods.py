@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from control_plane.node.kubelet import machine
 from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
+from tests.component.monitoring.scraping import Scrape
 from tests.waiting import eventually
 
 SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.2; done"]
@@ -285,13 +288,22 @@ def test_kubelet_serves_metrics_and_stats_summary_for_dashboards(node: Node) -> 
     for name in (
         'kubelet_runtime_operations_total{operation_type="run_podsandbox"}',
         'kubelet_runtime_operations_duration_seconds_count{operation_type="list_podsandbox"}',
-        'kubelet_pod_worker_duration_seconds_count{operation_type="sync"}',
+        'kubelet_pod_worker_duration_seconds_count{operation_type="create"}',
         "kubelet_pod_start_duration_seconds_count",
         "kubelet_pleg_relist_duration_seconds_count",
         'kubelet_cgroup_manager_duration_seconds_count{operation_type="update"}',
     ):
         assert float(values[name]) > 0, name
     assert any(name.startswith('rest_client_requests_total{code="200"') for name in values)
+    assert any(name.startswith("kubernetes_build_info{") for name in values)
+    cpu_before = machine.cpu_nanoseconds() / 1e9
+    resources = Scrape(admin.get("/metrics/resource").body.decode())
+    assert cpu_before <= resources.total("node_cpu_usage_seconds_total") <= machine.cpu_nanoseconds() / 1e9
+    for name in ("cpu_usage_seconds_total", "memory_working_set_bytes"):
+        assert 0 < resources.total(f"pod_{name}", pod="watched") < resources.total(f"node_{name}")
+        assert resources.total(f"container_{name}", pod="watched", container="c") > 0
+    started_at = datetime.fromisoformat(container_statuses(pod)[0]["state"]["running"]["startedAt"])
+    assert int(resources.total("container_start_time_seconds", pod="watched")) == started_at.timestamp()
     node.delete("watched")
     node.wait_until_deleted("watched")
 

@@ -5,11 +5,13 @@ Source: k8s.io/apiserver/pkg/admission/plugin/policy/{validating,mutating}/metri
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable
 
 from prometheus_client import REGISTRY
-from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 BUCKETS = (0.0000005, 0.001, 0.01, 0.1, 1.0)
 
@@ -21,14 +23,12 @@ class PolicyMetrics:
         self._metric_name_prefix = f"apiserver_{kind}_admission_policy_check"
         self._policy_type = kind
         self._label_names = labels
-        self._latency_histograms: dict[tuple[str, ...], list[float]] = {}
+        self._latency_histograms: defaultdict[tuple[str, ...], Histogram] = defaultdict(
+            lambda: Histogram(BUCKETS)
+        )
 
     def observe(self, seconds: float, *labels: str) -> None:
-        row = self._latency_histograms.get(labels)
-        if row is None:
-            row = self._latency_histograms[labels] = [0.0] * (len(BUCKETS) + 2)
-        row[bisect_left(BUCKETS, seconds)] += 1
-        row[-1] += seconds
+        self._latency_histograms[labels].observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
         policy_noun = "Validation" if self._policy_type == "validating" else "Mutation"
@@ -38,21 +38,16 @@ class PolicyMetrics:
             + (" and enforcement action taken." if "enforcement_action" in self._label_names else "."),
             labels=self._label_names,
         )
-        durations = HistogramMetricFamily(
+        durations = HistogramFamily(
             f"{self._metric_name_prefix}_duration_seconds",
             f"{policy_noun} admission latency for individual "
             f"{policy_noun.lower()} expressions in seconds, labeled by "
             "policy and binding.",
             labels=self._label_names,
         )
-        for labels, row in self._latency_histograms.items():
-            total.add_metric(labels, sum(row[:-1]))
-            cumulative_count = 0.0
-            buckets = []
-            for upper_bound, count in zip((*map(str, BUCKETS), "+Inf"), row, strict=False):
-                cumulative_count += count
-                buckets.append((upper_bound, cumulative_count))
-            durations.add_metric(labels, buckets, row[-1])
+        for labels, histogram in self._latency_histograms.items():
+            total.add_metric(labels, histogram.count)
+            durations.add_histogram(labels, histogram)
         yield total
         yield durations
 

@@ -79,13 +79,19 @@ async def call_webhook(
     except ValueError as error:
         raise CallingFailed(webhook.name, f"could not get REST client: {error}", 400) from error
     body = review.build_review(version, review.build_request(uid, attributes, invocation.matched, obj, old))
-    injected_faults = attributes.context.accidents
+    context, started_at = attributes.context, time.perf_counter()
+    injected_faults = context.accidents
     try:
         if injected_faults is not None and injected_faults.is_webhook_unavailable(webhook.name):
             raise target.connection_refused_error(webhook.timeout)
         response = await target.post(body, webhook.timeout, deadline=attributes.context.deadline)
     except CallFailed as error:
         raise CallingFailed(webhook.name, f"failed to call webhook: {error}", error.code) from error
+    finally:
+        # Validating webhooks are called in parallel, and the time that they share counts once.
+        now = time.perf_counter()
+        context.webhook_seconds += now - max(started_at, context.last_webhook_ended_at)
+        context.last_webhook_ended_at = now
     try:
         webhook_result = review.verify_response(response, version, uid, mutating=webhook.phase == "admit")
     except review.InvalidResponse as error:

@@ -5,15 +5,14 @@ Source: k8s.io/apiserver/pkg/admission/metrics/metrics.go.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from prometheus_client import REGISTRY
-from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, Metric
 
-from control_plane.apiserver.admission.metrics import cumulative_buckets
 from control_plane.apiserver.admission.webhook.configuration import Phase
+from control_plane.lib.metrics.histogram import LabeledHistograms
 
 BUCKETS = (0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0)
 _MAX_CODE = 600
@@ -27,7 +26,13 @@ class WebhookMetrics:
     """Collects webhook latencies, rejections and match condition results for Prometheus."""
 
     def __init__(self) -> None:
-        self._duration_histograms: dict[tuple[str, str, str, str], list[float]] = {}
+        self._duration_histograms = LabeledHistograms(
+            "apiserver_admission_webhook_admission_duration_seconds",
+            "Admission webhook latency histogram in seconds, identified by name and broken out for each "
+            "operation and API resource and type (validate or admit).",
+            ("name", "type", "operation", "rejected"),
+            BUCKETS,
+        )
         self._request_counts: dict[tuple[str, str, str, str, str], int] = {}
         self._rejection_counts: dict[tuple[str, str, str, str, str], int] = {}
         self._fail_open_counts: dict[tuple[str, str], int] = {}
@@ -38,12 +43,7 @@ class WebhookMetrics:
         self, name: str, phase: Phase, operation: str, seconds: float, *, rejected: bool, code: int
     ) -> None:
         rejected_label = "true" if rejected else "false"
-        key = (name, phase, operation, rejected_label)
-        row = self._duration_histograms.get(key)
-        if row is None:
-            row = self._duration_histograms[key] = [0.0] * (len(BUCKETS) + 2)
-        row[bisect_left(BUCKETS, seconds)] += 1
-        row[-1] += seconds
+        self._duration_histograms[name, phase, operation, rejected_label].observe(seconds)
         total = (name, phase, operation, str(min(code, _MAX_CODE)), rejected_label)
         self._request_counts[total] = self._request_counts.get(total, 0) + 1
 
@@ -63,15 +63,7 @@ class WebhookMetrics:
         self._condition_error_counts[key] = self._condition_error_counts.get(key, 0) + 1
 
     def collect(self) -> Iterable[Metric]:
-        durations = HistogramMetricFamily(
-            "apiserver_admission_webhook_admission_duration_seconds",
-            "Admission webhook latency histogram in seconds, identified by name and broken out for each "
-            "operation and API resource and type (validate or admit).",
-            labels=("name", "type", "operation", "rejected"),
-        )
-        for key, row in self._duration_histograms.items():
-            durations.add_metric(key, cumulative_buckets(BUCKETS, row), row[-1])
-        yield durations
+        yield self._duration_histograms.family()
         requests = CounterMetricFamily(
             "apiserver_admission_webhook_request",
             "Admission webhook request total, identified by name and broken out for each admission type "

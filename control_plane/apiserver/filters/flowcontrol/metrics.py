@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
-    HistogramMetricFamily,
     Metric,
 )
 
 from control_plane.apiserver.filters.flowcontrol.controller import Controller, Level
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
+from control_plane.lib.metrics.histogram import HistogramFamily
 
 _PREFIX = "apiserver_flowcontrol_"
 _FLOW = ("priority_level", "flow_schema")
@@ -120,18 +120,18 @@ class FlowControlMetrics:
         yield from self._collect_level_metrics()
 
     def _collect_histograms(self, flows: list[FlowStatistics]) -> Iterable[Metric]:
-        wait_metric = HistogramMetricFamily(
+        wait_metric = HistogramFamily(
             _PREFIX + "request_wait_duration_seconds",
             "Length of time a request spent waiting in its queue",
             labels=(*_FLOW, "execute"),
         )
-        execution_metric = HistogramMetricFamily(
+        execution_metric = HistogramFamily(
             _PREFIX + "request_execution_seconds",
             "Duration of initial stage (for a WATCH) or any (for a non-WATCH) stage of request execution in "
             "the API Priority and Fairness subsystem",
             labels=(*_FLOW, "type"),
         )
-        seats = HistogramMetricFamily(
+        seats = HistogramFamily(
             _PREFIX + "work_estimated_seats",
             "Number of estimated seats (maximum of initial and final seats) associated with requests in API "
             "Priority and Fairness",
@@ -139,20 +139,11 @@ class FlowControlMetrics:
         )
         for flow in flows:
             labels = (flow.priority_level_name, flow.flow_schema_name)
-            wait_metric.add_metric((*labels, "true"), flow.wait_buckets(), flow.wait_histogram.observed_sum)
+            wait_metric.add_histogram((*labels, "true"), flow.all_waits())
             if flow.rejections_by_reason:
-                wait_metric.add_metric(
-                    (*labels, "false"),
-                    flow.rejected_wait_histogram.cumulative_buckets(),
-                    flow.rejected_wait_histogram.observed_sum,
-                )
-            execution_metric.add_metric(
-                (*labels, "regular"),
-                flow.execution_histogram.cumulative_buckets(),
-                flow.execution_histogram.observed_sum,
-            )
-            seat_buckets, total = flow.seat_buckets_and_sum()
-            seats.add_metric(labels, seat_buckets, total)
+                wait_metric.add_histogram((*labels, "false"), flow.rejected_wait_histogram)
+            execution_metric.add_histogram((*labels, "regular"), flow.execution_histogram)
+            seats.add_histogram(labels, flow.all_seat_counts())
         yield wait_metric
         yield execution_metric
         yield seats

@@ -2,35 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from control_plane.lib.metrics.histogram import Histogram as Histogram
 
 WAIT_BUCKETS = (0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0)
 EXECUTION_BUCKETS = (0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0)
 SEAT_BUCKETS = (1.0, 2.0, 4.0, 10.0)
-
-
-class Histogram:
-    """A lightweight histogram with fixed bucket bounds."""
-
-    __slots__ = ("bucket_bounds", "bucket_counts", "observed_sum")
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self.bucket_bounds = bounds
-        self.bucket_counts = [0] * (len(bounds) + 1)
-        self.observed_sum = 0.0
-
-    def observe(self, value: float) -> None:
-        self.bucket_counts[bisect_left(self.bucket_bounds, value)] += 1
-        self.observed_sum += value
-
-    def cumulative_buckets(self) -> list[tuple[str, float]]:
-        result: list[tuple[str, float]] = []
-        cumulative_count = 0
-        for upper_bound, count in zip(self.bucket_bounds, self.bucket_counts, strict=False):
-            cumulative_count += count
-            result.append((str(upper_bound), float(cumulative_count)))
-        result.append(("+Inf", float(cumulative_count + self.bucket_counts[-1])))
-        return result
 
 
 class FlowStatistics:
@@ -74,14 +50,18 @@ class FlowStatistics:
         if seats != 1:
             self.seats_histogram.observe(seats)
 
+    def all_waits(self) -> Histogram:
+        return self.wait_histogram.with_unrecorded(self.dispatched_count)
+
+    def all_seat_counts(self) -> Histogram:
+        return self.seats_histogram.with_unrecorded(self.dispatched_count, 1.0)
+
     def wait_buckets(self) -> list[tuple[str, float]]:
-        return _buckets_with_unrecorded(self.wait_histogram, self.dispatched_count)
+        return self.all_waits().cumulative_buckets()
 
     def seat_buckets_and_sum(self) -> tuple[list[tuple[str, float]], float]:
-        single_seat_count = self.dispatched_count - sum(self.seats_histogram.bucket_counts)
-        return _buckets_with_unrecorded(
-            self.seats_histogram, self.dispatched_count
-        ), self.seats_histogram.observed_sum + single_seat_count
+        seats = self.all_seat_counts()
+        return seats.cumulative_buckets(), seats.observed_sum
 
     def record_finish(self, seats: int, seconds: float) -> None:
         self.executing_count -= 1
@@ -91,9 +71,3 @@ class FlowStatistics:
     def record_rejection(self, reason: str, waited: float) -> None:
         self.rejections_by_reason[reason] = self.rejections_by_reason.get(reason, 0) + 1
         self.rejected_wait_histogram.observe(waited)
-
-
-def _buckets_with_unrecorded(histogram: Histogram, total_count: int) -> list[tuple[str, float]]:
-    """Returns the buckets with the unrecorded observations added to the first one."""
-    unrecorded_count = total_count - sum(histogram.bucket_counts)
-    return [(upper_bound, count + unrecorded_count) for upper_bound, count in histogram.cumulative_buckets()]

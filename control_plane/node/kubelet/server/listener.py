@@ -311,7 +311,15 @@ class Listener:
                 lines = [line for line in text.splitlines(keepends=True) if b"prober_probe" in line]
                 text = b"".join(lines)
             return http.Response(text, content_type=metrics.CONTENT_TYPE)
-        usages = await self._deps.stats.containers()
+        try:
+            usages = await self._deps.stats.containers()
+        except client.RuntimeCallError as error:
+            if path != "/metrics/resource":
+                raise
+            log.error("cannot get the containers' resource usage: %s", error)
+            return http.Response(
+                stats.render_scrape_error(failed=True).encode(), content_type=metrics.CONTENT_TYPE
+            )
         if path == "/metrics/resource":
             total, _ = self._deps.stats.node_cpu_usage()
             body = stats.render_resource_metrics(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -156,10 +155,7 @@ class StatsProvider:
 
     def node_cpu_usage(self) -> tuple[int, int]:
         """Returns the node's CPU time since boot in nanoseconds, and its current usage in nanocores."""
-        with open("/proc/stat", encoding="ascii") as stream:
-            fields = [int(field) for field in stream.readline().split()[1:]]
-        busy_ticks = sum(fields[:3]) + sum(fields[5:8])
-        total = busy_ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+        total = machine.cpu_nanoseconds()
         return total, self._cpu_usage_rate("/", total)
 
     def _cpu_usage_rate(self, name: str, total: int) -> int:
@@ -521,10 +517,15 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
         lines += _swap_metrics(
             node_swap, [(container_labels(usage), usage.swap) for usage in usages], pods, format_family
         )
-    lines += _format_metric_family(
+    return "\n".join(lines) + "\n" + render_scrape_error(failed=False)
+
+
+def render_scrape_error(*, failed: bool) -> str:
+    """Renders the metric that is all of /metrics/resource if the runtime did not report its containers."""
+    lines = _format_metric_family(
         "resource_scrape_error",
         "gauge",
         "1 if there was an error while getting container metrics, 0 otherwise",
-        [({}, 0)],
+        [({}, int(failed))],
     )
     return "\n".join(lines) + "\n"

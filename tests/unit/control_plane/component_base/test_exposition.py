@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
 import prometheus_client as library
 
 from control_plane.component_base import metrics
+from control_plane.lib.metrics.histogram import LabeledHistograms
 
 
 def test_collected_families_are_rendered_without_created_series() -> None:
@@ -15,6 +17,22 @@ def test_collected_families_are_rendered_without_created_series() -> None:
     counter.inc()
     text = metrics.render_families(counter.collect())
     assert text == b"# HELP calls_total Calls.\n# TYPE calls_total counter\ncalls_total 1.0\n"
+
+
+def test_our_histogram_is_rendered_like_the_librarys_with_upstreams_bounds() -> None:
+    names, bounds = ("verb", "code"), (5e-7, 0.5, 1.0, 1e6)
+    ours = LabeledHistograms("seconds", "Time.", names, bounds)
+    theirs = library.Histogram("seconds", "Time.", names, buckets=bounds, registry=None)
+    for number in range(250):  # More than one piece of the text.
+        labels = (f'a "quoted" \\ and\n{number}', "200")
+        for value in (0.5, float(number), 2e6 / 4096, 0.0):
+            ours[labels].observe(value)
+            theirs.labels(*labels).observe(value)
+    text = metrics.render_families(ours.collect())
+    assert text == metrics.render_families(theirs.collect())
+    assert re.findall(rb'le="(.*?)"', text)[:5] == [b"5e-07", b"0.5", b"1", b"1e+06", b"+Inf"]
+    (family,) = ours.collect()
+    assert len(family.samples) == 250 * 7 and metrics.render_families([family]) == text
 
 
 _SERVICE = """

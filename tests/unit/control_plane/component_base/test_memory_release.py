@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import weakref
 
+import pytest
+
 from control_plane.api import memo
 from control_plane.component_base import memory
 from control_plane.lib.http.client import Pool
@@ -25,6 +27,50 @@ def test_idle_memory_release_clears_caches_after_allocation_burst():
         cache.store("a", function("a"))
         releaser.release_if_idle()
         assert (not cache, not function.cache_info().currsize) == (cleared, cleared)
+
+
+class Process:
+    """A process after a burst of allocations, whose garbage collections are counted."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.cpu, self.waited, self.load, self.objects, self.collections = 0.0, 0.0, 1.0, 1, 0
+        monkeypatch.setattr(memory.gc, "collect", self._collect)
+        self.releaser = memory.IdleMemoryReleaser(
+            lambda: self.cpu, lambda: self.objects, lambda: self.waited, lambda: self.load
+        )
+        self.objects = 600_000
+
+    def _collect(self) -> None:
+        self.collections += 1
+
+
+@pytest.mark.parametrize("cause", ["starved", "burst-just-began", "busy-machine"])
+def test_garbage_collection_waits_until_an_overload_is_over(monkeypatch, cause):
+    process = Process(monkeypatch)
+    process.waited += 30 if cause == "starved" else 0
+    process.load = 4 if cause == "busy-machine" else 1
+    process.releaser.begin_last_moment()
+    process.cpu += 0.9 if cause == "burst-just-began" else 0.1
+    process.releaser.release_if_idle()
+    assert process.collections == 0
+
+    process.load = 1
+    for _ in range(2):
+        process.releaser.begin_last_moment()
+        process.releaser.release_if_idle()
+        assert process.collections == 1
+
+
+async def test_release_timer_repeats_and_reads_the_kernels_statistics(monkeypatch):
+    monkeypatch.setattr(memory, "INTERVAL", 0.02)
+    monkeypatch.setattr(memory, "_LAST_MOMENT", 0.01)
+    monkeypatch.setattr(memory, "_IDLE_CPU_SHARE", float("inf"))
+    trims = asyncio.Queue()
+    monkeypatch.setattr(memory, "trim_malloc_heap", lambda: trims.put_nowait(True))
+    with memory.IdleMemoryReleaser(lambda: 0.0, lambda: 1).release_periodically():
+        async with asyncio.timeout(30):
+            assert [await trims.get(), await trims.get()] == [True, True]
+    assert memory._runnable_threads_per_cpu() > 0
 
 
 def test_memo_cache_registry_holds_only_weak_references():

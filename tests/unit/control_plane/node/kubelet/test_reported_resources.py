@@ -46,6 +46,20 @@ def test_available_memory_includes_caches_and_excludes_huge_pages(
     assert (memory.usage, memory.working_set, memory.rss, memory.available) == (1200, 800, 500, 3200 - huge)
 
 
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [("cpu.stat", "usage_usec 7\nuser_usec 4\nsystem_usec 3\n"), ("cpuacct/cpuacct.usage", "7000\n")],
+    ids=["v2", "v1"],
+)
+def test_node_cpu_time_is_that_of_its_root_cgroup_and_not_the_hosts(
+    tmp_path: Path, file: str, text: str
+) -> None:
+    (tmp_path / "cpuacct").mkdir()
+    time_of_host = machine.cpu_nanoseconds(str(tmp_path))
+    (tmp_path / file).write_text(text)
+    assert machine.cpu_nanoseconds(str(tmp_path)) == 7000 < time_of_host
+
+
 def pod(cpu: str = "100m", **spec: Any) -> dict[str, Any]:
     first = {"requests": {"cpu": cpu, "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "64Mi"}}
     second = {"requests": {"cpu": "150m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}

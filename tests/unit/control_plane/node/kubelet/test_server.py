@@ -21,7 +21,7 @@ from control_plane.lib.http.client import Pool
 from control_plane.node.kubelet import config, options
 from control_plane.node.kubelet.assembly import server
 from control_plane.node.kubelet.certificates import keys
-from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.server import authorization_attributes, listener, logs, tunnel
 from tests.ports import free_port
 
@@ -322,6 +322,17 @@ async def send_request(kubelet_listener: listener.Listener, path: str, **headers
         http.Request("GET", path, http.Headers(headers), b"", None)
     )
     return response.status, response.body
+
+
+async def test_resource_metrics_report_a_scrape_error_while_the_runtime_is_down() -> None:
+    async def containers() -> None:
+        raise client.RuntimeCallError("ListContainerStats", "UNAVAILABLE", "connection refused")
+
+    kubelet_listener, _, _ = listener_with()
+    kubelet_listener._deps = cast(Any, SimpleNamespace(stats=SimpleNamespace(containers=containers)))
+    request = http.Request("GET", "/metrics/resource", http.Headers({}), b"", None)
+    response = await kubelet_listener._handle_metrics(request)
+    assert response.status == 200 and response.body.endswith(b"\nresource_scrape_error 1\n")
 
 
 async def test_kubelet_healthz_on_main_port_requires_authorization() -> None:

@@ -45,3 +45,11 @@ async def test_invalid_query_is_counted_only_if_it_gets_a_response():
     assert await server.respond(b"short", tcp=False) is None
     value = metric_reader(server)
     assert value("dns_responses_total", rcode="FORMERR") == value("dns_request_duration_seconds_count") == 1
+
+
+async def test_only_queries_with_the_dnssec_ok_bit_are_counted_as_such():
+    server = responder()
+    for options in ({}, {"use_edns": 0}, {"want_dnssec": True}):
+        message = dns.message.make_query("web.default.svc.cluster.local.", "A", **options)
+        assert await server.respond(message.to_wire(), tcp=False)
+    assert metric_reader(server)("dns_do_requests_total") == 1
