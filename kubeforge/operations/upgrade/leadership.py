@@ -12,7 +12,6 @@ from kubeforge.inventory import model
 from kubeforge.operations.upgrade import probes
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
-from kubeforge.state.remote import machines
 
 UNITS = frozenset({"kube-controller-manager", "kube-scheduler"})
 ATTEMPTS = 3
@@ -40,12 +39,12 @@ def hand_over(inventory: model.Inventory, state: states.ClusterState, unit: str,
 
     def restart(machine: model.Machine) -> None:
         with contextlib.suppress(ssh.Unreachable), ssh.connect(machine, state.known_hosts) as client:
-            machines.as_root(client, machine, f"systemctl try-restart --no-block {unit}", "")
+            ssh.run_as_root(client, machine, f"systemctl try-restart --no-block {unit}")
 
     try:
         with ssh.connect(changed_machine, state.known_hosts) as client:
             # A leader's identity starts with its host name, which may differ from the name in the inventory.
-            hostname = machines.as_root(client, changed_machine, "uname -n", "")
+            hostname = ssh.run_as_root(client, changed_machine, "uname -n")
         prefix, holder = f"{hostname.strip().lower()}_", read_holder()
         for _ in range(ATTEMPTS):
             if holder.lower().startswith(prefix):

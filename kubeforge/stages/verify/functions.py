@@ -16,7 +16,6 @@ from kubeforge import resources
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
-from kubeforge.state.remote import machines
 
 _PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
 _DIRECTORY = f"playbooks/collections/{_PACKAGE.replace('.', '/')}"
@@ -142,6 +141,6 @@ def run_on_machine(
         request, node=machine.name, skip=(*request.skip, *inventory.settings.upgrade.skip_checks)
     )
     with ssh.connect(machine, state.known_hosts) as client:
-        return machines.as_root(
+        return ssh.run_as_root(
             client, machine, "/usr/bin/python3 -I -", program(machine.address, units, request)
         )

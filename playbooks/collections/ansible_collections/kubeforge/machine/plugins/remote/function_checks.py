@@ -23,7 +23,8 @@ from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import service_checks
 
-Problem, Service = service_checks.Problem, service_checks.Service
+Problem = service_checks.Problem
+Service = service_checks.Service
 Checks = Iterator[tuple[str, Callable[[], object]]]
 TOKEN_PATH = "/api/v1/namespaces/kube-node-lease/serviceaccounts/default/token"
 """Every cluster has this service account, and nobody has a reason to give it permissions."""
