@@ -35,9 +35,9 @@ additionalPrometheusRulesMap:
             annotations:
               summary: The last scheduled backup failed.
               description: "See: kubeforge logs -u cluster-backup"
-          # Raise the threshold if backup.schedule is longer than a day.
+          # Raise the threshold if backup.schedule is longer than a day. The time is 0 until the first backup.
           - alert: KubeForgeBackupTooOld
-            expr: time() - max(kubeforge_backup_last_success_timestamp_seconds) > 26 * 3600
+            expr: time() - max(kubeforge_backup_last_success_timestamp_seconds > 0) > 26 * 3600
             for: 1h
             labels: {severity: warning}
             annotations:

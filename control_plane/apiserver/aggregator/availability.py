@@ -214,8 +214,6 @@ class Availability:
             await self._clock.sleep(RETRY)
             self._enqueue(name)
             return
-        if remote_server is None:
-            return
         is_available = availability.status == "True"
         METRICS.observe(name, available=is_available)
         if not is_available and (old_condition is None or old_condition.get("status") != "False"):

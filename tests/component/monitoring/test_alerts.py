@@ -52,6 +52,12 @@ def test_each_prometheus_alert_fires_only_for_its_own_condition(tmp_path: Path) 
         }
         for alert, cause in CAUSES.items()
     ]
+    # Backups are off by default, and a new cluster has had none yet.
+    never_backed_up = [
+        {"series": f"kubeforge_{name}", "values": f"0+0x{SAMPLES}"} for name in (SUCCESS, FAILURE)
+    ]
+    no_alerts = [{"expr": "ALERTS", "eval_time": "30h", "exp_samples": []}]
+    tests.append({"interval": "4m", "input_series": never_backed_up, "promql_expr_test": no_alerts})
     (tmp_path / "rules.yml").write_text(yaml.safe_dump(RULES))
     (tmp_path / "tests.yml").write_text(
         yaml.safe_dump({"rule_files": ["rules.yml"], "evaluation_interval": "4m", "tests": tests})

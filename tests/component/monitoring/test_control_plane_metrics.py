@@ -167,7 +167,10 @@ def test_a_deprecated_crd_passes_the_work_queues_and_is_reported(bench: Bench, m
 
     queues = ("crdEstablishing", "autoregister", "RemoteAvailabilityController")
     eventually(lambda: all(map(is_processed, queues)))
-    assert metrics("apiserver").total("apiserver_requested_deprecated_apis", group="old.example.com") == 1
+    found = metrics("apiserver")
+    assert found.total("apiserver_requested_deprecated_apis", group="old.example.com") == 1
+    assert found.label_names("aggregator_unavailable_apiservice") == {"name"}
+    assert found.total("aggregator_unavailable_apiservice") == 0
 
 
 def test_every_component_reports_the_version_of_the_api_server(bench: Bench, metrics: Metrics) -> None:
