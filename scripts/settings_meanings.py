@@ -235,7 +235,8 @@ SECTIONS = (
         {
             "dns.provider": (
                 "`kubeforge` runs `cluster-dns` on the control plane, `coredns` deploys CoreDNS, and "
-                "`external` leaves DNS and its Service to you."
+                "`external` leaves DNS and its Service to you. If it is not set, new clusters with Calico or "
+                "Cilium also get CoreDNS."
             ),
             "dns.address": (
                 "The name server that pods use; by default the tenth address of `service_cidr`. An "
@@ -244,8 +245,8 @@ SECTIONS = (
             "dns.upstream_servers": "The servers for external names, instead of those in `/etc/resolv.conf`.",
             "dns.stub_domains": "Domains that have their own servers: `{corp.example: [192.0.2.53]}`.",
             "dns.hosts": "Static names with their addresses: `{git.example: [192.0.2.7]}`.",
-            "dns.image": "The image of CoreDNS, with `provider: coredns`.",
-            "dns.replicas": "The number of CoreDNS pods, with `provider: coredns`.",
+            "dns.image": "The image of CoreDNS, if it is deployed.",
+            "dns.replicas": "The number of CoreDNS pods, if it is deployed.",
         },
         text="See [Cluster DNS](services.md#cluster-dns).",
     ),

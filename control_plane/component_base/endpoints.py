@@ -4,6 +4,8 @@ Each instance owns one slice. All instances mark a slice as not ready when its N
 machine is removed as soon as the node controller notices. An instance may still work, for example if only its
 kubelet is down or not registered yet. It then renews a heartbeat in its slice, and the others leave that
 slice alone.
+
+If the Service is given a selector, the instances stand by: they are ready only while it has no ready pod.
 """
 
 from __future__ import annotations
@@ -15,7 +17,15 @@ import math
 import msgspec
 
 from control_plane.api.errors import StatusError, is_already_exists, is_conflict, is_not_found
-from control_plane.api.meta import Object, annotations_of, format_time, is_condition_true, labels_of, name_of
+from control_plane.api.meta import (
+    Object,
+    annotations_of,
+    format_time,
+    is_condition_true,
+    labels_of,
+    name_of,
+    namespace_of,
+)
 from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
@@ -27,6 +37,7 @@ log = logging.getLogger(__name__)
 NAMESPACE = "kube-system"
 MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
 HEARTBEAT_ANNOTATION = "kubeforge.io/alive"
+_POD_SLICE_MANAGER = "endpointslice-controller.k8s.io"
 _RESYNC = 30.0
 #: Seconds between heartbeats, and seconds until one expires.
 HEARTBEAT_INTERVAL, _TTL = 10.0, 40.0
@@ -75,6 +86,18 @@ def desired_slice(instance: Instance) -> Object:
     }
 
 
+def _has_ready_pods(endpoint_slice: Object, service: str) -> bool:
+    labels = labels_of(endpoint_slice)
+    return (
+        labels.get("kubernetes.io/service-name") == service
+        and labels.get(MANAGED_BY) == _POD_SLICE_MANAGER
+        and any(
+            (endpoint.get("conditions") or {}).get("ready") is not False
+            for endpoint in endpoint_slice.get("endpoints") or ()
+        )
+    )
+
+
 class Registration:
     """Reconciles the Service's EndpointSlices, by name."""
 
@@ -85,7 +108,9 @@ class Registration:
         self._desired_slice = desired_slice(instance)
         self._managed_by_label = instance.manager
         self._node_name = instance.node_name
+        self._service = instance.service
         self._clock = clock
+        self._slices_with_ready_pods: set[str] = set()
         #: Each slice's last heartbeat and the local time at which it was first seen, which avoids clock skew.
         self._heartbeat_by_slice: dict[str, tuple[str, float]] = {}
         self._node_informer = informers.informer(NODES, transform=trim_node_fields)
@@ -101,6 +126,13 @@ class Registration:
     def _on_endpoint_slice_event(self, item: Object) -> None:
         if labels_of(item).get(MANAGED_BY) == self._managed_by_label:
             self._controller.enqueue(name_of(item))
+        elif namespace_of(item) == NAMESPACE:
+            name = name_of(item)
+            current_slice = self._slice_informer.lister.get(name, NAMESPACE)
+            has_ready_pods = current_slice is not None and _has_ready_pods(current_slice, self._service)
+            if has_ready_pods != (name in self._slices_with_ready_pods):
+                self._slices_with_ready_pods ^= {name}
+                self._controller.enqueue(name_of(self._desired_slice))
 
     async def run(self) -> None:
         await self._node_informer.wait_for_sync()
@@ -158,6 +190,10 @@ class Registration:
     async def _sync_own_slice(self, current_slice: Object | None, age: float) -> float:
         """Updates this instance's slice and returns the seconds until the next sync."""
         desired_slice, node = self._desired_slice, self._node_informer.lister.get(self._node_name)
+        if self._slices_with_ready_pods:
+            conditions = {"ready": False, "serving": False, "terminating": False}
+            endpoint = {**desired_slice["endpoints"][0], "conditions": conditions}
+            desired_slice = {**desired_slice, "endpoints": [endpoint]}
         needs_sign = node is None or not is_condition_true(node, "Ready")
         is_unchanged = current_slice is not None and all(
             current_slice.get(key) == desired_slice[key] for key in ("endpoints", "ports")

@@ -53,9 +53,10 @@ def print_warnings(warnings: Iterable[str]) -> None:
 def warn_about_unused_variables(inventory: model.Inventory) -> None:
     """Warn about variables that the inventory sets and KubeForge does not read, and about risky settings."""
     print_warnings(inventory.tolerated_values)
-    print_warnings(
-        (*harmful_flags.flag_warnings(inventory), *network_plugins.plugin_warnings(inventory.settings))
+    plugin_warnings = network_plugins.plugin_warnings(
+        inventory.settings, prefers_dns_pods=inventory.prefers_dns_pods
     )
+    print_warnings((*harmful_flags.flag_warnings(inventory), *plugin_warnings))
     lines = [f"{name}: {advice}" for name, advice in inventory.unread.items() if advice]
     if unknown_variables := sorted(name for name, advice in inventory.unread.items() if not advice):
         lines.append(", ".join(unknown_variables))

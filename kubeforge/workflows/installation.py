@@ -14,6 +14,7 @@ from kubeforge.operations.membership import deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import draining, etcd, os_updates, upgrade
+from kubeforge.stages.addons import dns_pods
 from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhook_cleanup as webhooks
 from kubeforge.stages.builtin_objects import drain
@@ -249,6 +250,9 @@ def _delete_machines(context: Context, inventory: model.Inventory, leaving_names
 def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:
     """Reconcile the configured add-ons."""
     result = addon_stage.run(outcome.sources, context.state, context.reporter.step)
-    for warning in result.notes:
+    dns_warnings = dns_pods.check(
+        outcome.inventory, context.state, context.reporter.step, waits=bool(outcome.addons or result.changes)
+    )
+    for warning in (*result.notes, *dns_warnings):
         context.reporter.note(f"warning: {warning}")
     return update_outcome(outcome, extensions=result)

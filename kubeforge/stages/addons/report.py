@@ -15,7 +15,16 @@ from control_plane.api.resources import (
 from control_plane.client import rest
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
-from kubeforge.stages.addons import applied_records, dry_run, health, kinds, objects, release_secrets, waiting
+from kubeforge.stages.addons import (
+    applied_records,
+    dns_pods,
+    dry_run,
+    health,
+    kinds,
+    objects,
+    release_secrets,
+    waiting,
+)
 from kubeforge.stages.builtin_objects import csi
 
 BUILTIN_SOURCE = "kubeforge"
@@ -76,11 +85,9 @@ async def _builtin_addon_statuses(api: rest.Client, inventory: model.Inventory) 
     ]
     statuses = []
     if inventory.settings.dns.provider != "external":
-        statuses.append(
-            _builtin_addon_status(
-                "cluster-dns", "" if ready_endpoints else "Service kube-dns has no endpoints"
-            )
-        )
+        problem = await dns_pods.unavailable_reason(api) if inventory.prefers_dns_pods else ""
+        problem = problem or ("" if ready_endpoints else "Service kube-dns has no endpoints")
+        statuses.append(_builtin_addon_status("cluster-dns", problem))
     if inventory.settings.metrics_server:
         metrics = objects.Key(_API_SERVICES.group, "APIService", "", "v1beta1.metrics.k8s.io")
         statuses.append(

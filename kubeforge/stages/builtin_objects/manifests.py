@@ -109,19 +109,22 @@ def template_values(
     *,
     has_default_class: bool = False,
     has_default_snapshots: bool = False,
+    has_dns_without_pods: bool = False,
 ) -> dict[str, Any]:
     """Return the template variables.
 
     `bootstrap_token` is valid for the `joining` nodes, and an empty one omits its Secret.
     `has_default_class` means that the cluster has another default StorageClass, and
-    `has_default_snapshots` the same for node-storage's VolumeSnapshotClass. The variable `optional` holds the
-    values that enable each optional add-on.
+    `has_default_snapshots` the same for node-storage's VolumeSnapshotClass. `has_dns_without_pods` means that
+    cluster-dns alone serves the cluster so far, which only a setting changes. The variable `optional` holds
+    the values that enable each optional add-on.
     """
     settings = inventory.settings
     storage = settings.node_storage
     has_storage = node_storage.is_enabled(storage, settings.provider)
     has_cloud_class = settings.cloud.csi and csi.cloud_driver(settings) is not None
     corefile = dns.render_corefile(settings.dns, settings.cluster_domain)
+    adds_dns_pods = inventory.prefers_dns_pods and not has_dns_without_pods
     optional_features = {
         "cluster_dns": True,
         # With an external provider, CoreDNS belongs to the user even if KubeForge once deployed it.
@@ -146,7 +149,9 @@ def template_values(
         "dns_address": str(inventory.dns_service_ip),
         "dns": settings.dns,
         "cluster_dns": settings.dns.provider == "kubeforge",
-        "coredns": settings.dns.provider == "coredns",
+        "coredns": settings.dns.provider == "coredns" or adds_dns_pods,
+        # The PodDisruptionBudget would keep two pods on the only node from being drained.
+        "coredns_replicas": 1 if adds_dns_pods and len(inventory.cluster) == 1 else settings.dns.replicas,
         "corefile": corefile,
         "corefile_sha256": hashlib.sha256(corefile.encode()).hexdigest(),
         "api_host": inventory.api_host,

@@ -206,6 +206,7 @@ async def _apply_objects(
             (await api.list(api_resources.STORAGE_CLASSES)).items
         ),
         has_default_snapshots=await snapshot_crds.has_other_default_class(api, DRIVER, node_storage.CLASS),
+        has_dns_without_pods=inventory.prefers_dns_pods and await _has_dns_without_pods(api),
     )
     changes: list[Change] = []
     directory = resources.path("templates/addons")
@@ -243,6 +244,15 @@ async def _apply_objects(
     unique_leftovers = {manifests.display_name(obj): obj for obj in leftovers}.values()
     leftovers = sorted(unique_leftovers, key=pruning.deletion_rank)
     return changes + await _remove_managed_objects(api, leftovers, dry_run=dry_run)
+
+
+async def _has_dns_without_pods(api: rest.Client) -> bool:
+    """Return whether the Service kube-dns exists without a selector.
+
+    Such a cluster's NetworkPolicies may allow DNS by the machines' addresses, so DNS must not move to pods.
+    """
+    services = await api.list(api_resources.SERVICES, "kube-system", field_selector="metadata.name=kube-dns")
+    return any(not service["spec"].get("selector") for service in services.items)
 
 
 async def _keep_joining_nodes(api: rest.Client, obj: Object) -> None:

@@ -215,3 +215,37 @@ async def test_dns_endpoint_stays_serving_without_kubelet_until_process_dies(
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def test_dns_instance_stands_by_while_the_service_has_ready_pods(
+    launch: Any, address: str, tmp_path: Path
+) -> None:
+    server: RunningServer = launch()
+    admin, slices = server.admin, os.path.dirname(SLICE)
+
+    def is_ready() -> bool:
+        response = admin.get(SLICE)
+        return response.status == 200 and response.json["endpoints"][0]["conditions"]["ready"]
+
+    def pods(*, ready: bool) -> dict[str, Any]:
+        return {"endpoints": [{"addresses": ["10.244.0.5"], "conditions": {"ready": ready}}]}
+
+    labels = {
+        "kubernetes.io/service-name": "kube-dns",
+        "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
+    }
+    body = {"metadata": {"name": "pods", "labels": labels}, "addressType": "IPv4", **pods(ready=False)}
+    assert admin.post(slices, body).status == 201
+    other = {"name": "other", "labels": labels | {"kubernetes.io/service-name": "other"}}
+    assert admin.post(slices, {**body, "metadata": other, **pods(ready=True)}).status == 201
+    process = start(server, address, tmp_path)
+    try:
+        eventually(is_ready)
+        for are_pods_ready in (True, False, True):
+            assert admin.merge_patch(f"{slices}/pods", pods(ready=are_pods_ready)).status == 200
+            eventually(lambda expected=not are_pods_ready: is_ready() == expected)
+        assert admin.request("DELETE", f"{slices}/pods").status == 200
+        eventually(is_ready)
+    finally:
+        process.terminate()
+        process.wait(60)

@@ -1,0 +1,101 @@
+"""With Calico or Cilium, new clusters get DNS pods that NetworkPolicies can select, and old ones stay."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kubeforge.dev import launch
+from kubeforge.stages.addons import dns_pods, report
+from kubeforge.stages.builtin_objects import admin_client, stage
+from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
+
+_BASE = {"node_storage": {"enabled": False}, "metrics_server": False}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[launch.RunningCluster]:
+    with launch.start(launch.Options(nodes=1)) as running:
+        yield running
+
+
+@pytest.fixture
+def site(
+    tmp_path: Path, cluster: launch.RunningCluster, monkeypatch: pytest.MonkeyPatch
+) -> InventoryDirectory:
+    program_directory(tmp_path, monkeypatch)("kubectl", "kubectl")
+    directory = InventoryDirectory(tmp_path, cluster.kubeconfig)
+    directory.state.pki_dir.mkdir()
+    (directory.state.pki_dir / "ca.crt").write_text("not used\n")
+    directory.run(
+        "kubectl", "delete", "-n", "kube-system", "--ignore-not-found", "svc/kube-dns", "deploy/coredns"
+    )
+    return directory
+
+
+def _up(site: InventoryDirectory, plugin: str, **settings: Any) -> list[str]:
+    """Applies the built-in objects without waiting for nodes, and returns the changes to DNS."""
+    site.settings = {**_BASE, "network": {"plugin": plugin}, **settings}
+
+    async def apply() -> list[stage.Change]:
+        async with admin_client.client(site.state) as api:
+            return await stage._apply_objects(api, site.inventory(), site.state, "", dry_run=False)
+
+    return [f"{one.action} {one.name}" for one in asyncio.run(apply()) if one.addon == "cluster-dns"]
+
+
+def _warnings(site: InventoryDirectory, *, waits: bool = True) -> list[str]:
+    return dns_pods.check(site.inventory(), site.state, lambda *_: None, waits=waits)
+
+
+def _selector(site: InventoryDirectory) -> Any:
+    return site.get("service", "kube-dns", "-n", "kube-system")["spec"].get("selector")
+
+
+@pytest.mark.parametrize("plugin", ["calico", "cilium"])
+def test_new_cluster_serves_dns_from_pods_with_the_usual_label(site: InventoryDirectory, plugin: str) -> None:
+    assert "create Deployment kube-system/coredns" in _up(site, plugin)
+    assert _selector(site) == {"k8s-app": "kube-dns"}
+    assert _warnings(site) == []
+    # A second pod on the only node would block its drain.
+    assert site.get("deployment", "coredns", "-n", "kube-system")["spec"]["replicas"] == 1
+    assert site.get("clusterrolebinding", "kubeforge:cluster-dns")
+    assert _up(site, plugin) == []
+
+    assert "delete Deployment kube-system/coredns" in _up(site, plugin, dns={"provider": "kubeforge"})
+    assert (_selector(site), _warnings(site)) == (None, [])
+
+
+def test_existing_cluster_keeps_its_dns_and_is_told_how_to_change(site: InventoryDirectory) -> None:
+    _up(site, "calico", dns={"provider": "kubeforge"})  # the objects of release 0.4
+    assert _up(site, "calico") == []
+    assert _selector(site) is None
+    [warning] = _warnings(site)
+    assert "dns.provider: coredns" in warning
+
+
+@pytest.mark.parametrize("plugin", ["kubeforge", "flannel", "none"])
+def test_other_plugins_need_no_dns_image(site: InventoryDirectory, plugin: str) -> None:
+    assert "create Deployment kube-system/coredns" not in _up(site, plugin)
+    assert (_selector(site), _warnings(site)) == (None, [])
+
+
+def test_dns_pods_that_do_not_start_are_a_warning_that_names_the_image(site: InventoryDirectory) -> None:
+    site.run("kubectl", "cordon", "-l", "kubernetes.io/os=linux")
+    try:
+        _up(site, "calico", dns={"image": "mirror.example/coredns:1"})
+        [warning] = _warnings(site, waits=False)
+
+        async def status() -> str:
+            async with admin_client.client(site.state) as api:
+                return (await report.addon_statuses(api, site.inventory()))[0].problem
+
+        assert "Deployment kube-system/coredns" in asyncio.run(status())
+    finally:
+        site.run("kubectl", "uncordon", "-l", "kubernetes.io/os=linux")
+    assert "mirror.example/coredns:1" in warning
+    assert "cluster-dns serves" in warning
