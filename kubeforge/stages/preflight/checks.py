@@ -8,7 +8,14 @@ import msgspec
 
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
-from kubeforge.stages.preflight import facts, immutable_settings, ownership, port_conflicts, supported_systems
+from kubeforge.stages.preflight import (
+    facts,
+    immutable_settings,
+    ownership,
+    port_conflicts,
+    runtime_paths,
+    supported_systems,
+)
 from kubeforge.stages.software import downgrades
 from kubeforge.state import identity
 
@@ -132,6 +139,7 @@ def _machine_problems(
             yield from downgrades.downgrade_errors(
                 inventory.settings.software, name, machine_facts.programs[name]
             )
+    yield from runtime_paths.find_problems(inventory, machine, machine_facts)
     yield from _dual_stack_problems(inventory, machine, machine_facts)
     yield from dict.fromkeys(
         port_conflicts.describe_port_conflicts(

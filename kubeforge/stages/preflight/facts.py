@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Iterable
+
 import msgspec
 
 from kubeforge.stages.preflight.supported_systems import PYTHON_VERSIONS
@@ -105,6 +108,14 @@ done
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT
 
 
+def program_checks(paths: Iterable[str]) -> str:
+    """Return the lines to add to SCRIPT that report each path which is not an executable file."""
+    return "".join(
+        f"\n[ -f {path} ] && [ -x {path} ] || printf 'missing_program=%s\\n' {path}"
+        for path in map(shlex.quote, paths)
+    )
+
+
 class Listener(msgspec.Struct, frozen=True):
     """A listening TCP socket. `unit` is its systemd unit, or "" when it has none."""
 
@@ -133,6 +144,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `flags` has the installed services' values for the settings that cannot change.
     - `beside` maps each address to the other IP family's address on the same interface.
     - `versions` has the minor versions of etcd and containerd, if installed.
+    - `missing_programs` are the paths that `program_checks` did not find.
     """
 
     uid: int = -1
@@ -170,6 +182,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_sqlite_data: bool = False
     versions: dict[str, str] = {}
     programs: dict[str, installed.Program] = {}
+    missing_programs: tuple[str, ...] = ()
 
     @property
     def has_etcd_data(self) -> bool:
@@ -195,6 +208,7 @@ def parse(text: str) -> Facts:
     listeners: list[Listener] = []
     files: dict[str, list[FoundFile]] = {"foreign": [], "settings": []}
     mounts: dict[str, int] = {}
+    missing_programs: list[str] = []
     for line in text.splitlines():
         key, separator, value = line.partition("=")
         if not separator:
@@ -210,6 +224,8 @@ def parse(text: str) -> Facts:
         software, _, path = value.partition(" ")
         if key in files:
             files[key].append(FoundFile(software, path))
+        elif key == "missing_program":
+            missing_programs.append(value)
         elif key == "mount":
             mounts[software] = int(float(path or 0))
         else:
@@ -251,6 +267,7 @@ def parse(text: str) -> Facts:
         kubelet_client=values.get("kubelet_client", ""),
         kubelet_server=values.get("kubelet_server", ""),
         mounts=mounts,
+        missing_programs=tuple(missing_programs),
         nftables_error=values.get("nftables_error", ""),
         has_sqlite_data=values.get("sqlite") == "yes",
         versions=end_of_life.parse(text.splitlines()),

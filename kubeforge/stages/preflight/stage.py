@@ -14,7 +14,7 @@ import paramiko
 from kubeforge import errors
 from kubeforge.inventory import connection, example_addresses, model
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.preflight import checks, facts, sudo
+from kubeforge.stages.preflight import checks, facts, runtime_paths, sudo
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -89,7 +89,8 @@ def gather_all_facts(
     unreachable_errors: list[ssh.Unreachable] = []
     with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
         machine_by_future = {
-            pool.submit(gather_facts, machine, known_hosts): machine for machine in inventory.machines
+            pool.submit(gather_facts, machine, known_hosts, runtime_paths.paths(inventory)): machine
+            for machine in inventory.machines
         }
         for future in futures.as_completed(machine_by_future):
             machine = machine_by_future[future]
@@ -101,14 +102,14 @@ def gather_all_facts(
     return facts_by_name, unreachable_errors
 
 
-def gather_facts(machine: model.Machine, known_hosts: Path) -> facts.Facts:
-    """Return one machine's facts.
+def gather_facts(machine: model.Machine, known_hosts: Path, programs: Collection[str] = ()) -> facts.Facts:
+    """Return one machine's facts, including which of the paths in `programs` it lacks.
 
     Raises: ssh.Unreachable.
     """
     with ssh.connect(machine, known_hosts) as client:
         try:
-            script = f"sh -c {shlex.quote(facts.SCRIPT)}"
+            script = f"sh -c {shlex.quote(facts.SCRIPT + facts.program_checks(programs))}"
             as_root, password = connection.wrap_as_root(machine, script)
             # One sudo for the whole script. Without sudo it still runs, so that every problem is reported.
             has_root_access = (

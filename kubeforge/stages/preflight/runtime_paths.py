@@ -1,0 +1,55 @@
+"""Checks that each of `runtimes` has its program on the nodes that it selects. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import PurePosixPath
+
+from kubeforge.config import runtimes
+from kubeforge.inventory import model
+from kubeforge.stages.preflight import facts
+
+_ARCH_LABELS = {"x86_64": "amd64", "aarch64": "arm64"}
+_INSTALLED_WITH_CONTAINERD = ("runc", "containerd-shim-runc-v2")
+
+
+def paths(inventory: model.Inventory) -> tuple[str, ...]:
+    """Return the programs to look for, without those of the packages that `up` installs."""
+    configured = inventory.settings.runtimes
+    packaged = {
+        path
+        for name, (_, path) in runtimes.PACKAGED.items()
+        if name in configured and not configured[name].path
+    }
+    return tuple(sorted({runtime.path for runtime in configured.values() if runtime.path} - packaged))
+
+
+def find_problems(
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
+) -> Iterator[str]:
+    """Yield an error for each runtime that selects the machine and is missing on it.
+
+    Only the labels that follow from the inventory count. An add-on that installs a runtime and then labels
+    the node can therefore still do so.
+    """
+    if machine not in inventory.cluster:
+        return
+    labels = {
+        "kubernetes.io/hostname": machine.name,
+        "kubernetes.io/os": "linux",
+        "kubernetes.io/arch": _ARCH_LABELS.get(machine_facts.arch, ""),
+        **({"node-role.kubernetes.io/control-plane": ""} if machine in inventory.control_plane else {}),
+        **machine.labels,
+    }
+    for name, runtime in inventory.settings.runtimes.items():
+        comes_with_containerd = (
+            PurePosixPath(runtime.path).name in _INSTALLED_WITH_CONTAINERD
+            and "containerd" not in machine_facts.programs
+        )
+        is_selected = runtime.node_selector.items() <= labels.items()
+        if is_selected and runtime.path in machine_facts.missing_programs and not comes_with_containerd:
+            yield (
+                f"runtimes.{name}.path: {runtime.path} does not exist or is not an executable file, so pods "
+                "of this RuntimeClass could not start here; install it, correct the path, or set a "
+                "node_selector that selects only the nodes that have it"
+            )

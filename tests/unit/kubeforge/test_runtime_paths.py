@@ -1,0 +1,95 @@
+"""Preflight refuses a runtime whose program is missing on a node that the runtime selects."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from kubeforge import errors
+from kubeforge.inventory import load
+from kubeforge.stages.preflight import checks, facts, runtime_paths, stage
+from tests.ssh_server import SshServer
+
+_GROUPS = {
+    "control_plane": {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}},
+    "workers": {
+        "hosts": {
+            "w1": {"ansible_host": "192.0.2.12", "kubeforge_node_labels": {"sandbox": "yes"}},
+            "w2": {"ansible_host": "192.0.2.13"},
+        }
+    },
+    "load_balancer": {"hosts": {"lb": {"ansible_host": "192.0.2.14"}}},
+}
+
+
+def _refused_machines(directory: Path, runtimes: dict[str, Any]) -> list[str]:
+    """Runs the script's check on this computer, as if it were each of the machines."""
+    path = directory / "cluster.yml"
+    path.write_text(json.dumps({"all": {"vars": {"kubeforge": {"runtimes": runtimes}}, "children": _GROUPS}}))
+    inventory = load.load(path)
+    script = facts.program_checks(runtime_paths.paths(inventory))
+    output = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True, timeout=30)
+    machine_facts = facts.parse(f"arch=x86_64\n{output.stdout}")
+    problems = checks.problems(inventory, {machine.name: machine_facts for machine in inventory.machines})
+    return sorted(problem.partition(":")[0] for problem in problems if "runtimes." in problem)
+
+
+@pytest.mark.parametrize(
+    ("selector", "refused"),
+    [
+        ({}, ["cp1", "w1", "w2"]),
+        ({"sandbox": "yes"}, ["w1"]),
+        ({"sandbox": "yes", "kubernetes.io/arch": "arm64"}, []),
+        (
+            {"kubernetes.io/hostname": "w2", "kubernetes.io/arch": "amd64", "kubernetes.io/os": "linux"},
+            ["w2"],
+        ),
+        ({"node-role.kubernetes.io/control-plane": ""}, ["cp1"]),
+        ({"example.com/set-by-an-installer": "true"}, []),
+    ],
+)
+def test_missing_path_is_refused_on_the_selected_nodes(
+    tmp_path: Path, selector: dict[str, str], refused: list[str]
+) -> None:
+    runtime = {"path": str(tmp_path / "containerd-shim-runsc-v1"), "node_selector": selector}
+    assert _refused_machines(tmp_path, {"gvisor": runtime}) == refused
+
+
+def test_path_must_be_an_executable_file_and_is_not_read_by_the_shell(tmp_path: Path) -> None:
+    program = tmp_path / "it's;$(false)*"
+    runtimes = {"other": {"path": str(program), "node_selector": {"sandbox": "yes"}}}
+    program.mkdir()
+    assert _refused_machines(tmp_path, runtimes) == ["w1"]
+    program.rmdir()
+    program.touch(0o644)
+    assert _refused_machines(tmp_path, runtimes) == ["w1"]
+    program.chmod(0o755)
+    assert _refused_machines(tmp_path, runtimes) == []
+
+
+def test_programs_that_up_installs_need_not_exist_yet(tmp_path: Path) -> None:
+    runtimes = {"crun": {}, "small": {"path": "/usr/bin/crun"}, "plain": {"path": str(tmp_path / "runc")}}
+    assert _refused_machines(tmp_path, runtimes) == []
+
+
+def test_preflight_stage_looks_for_the_path_over_ssh(tmp_path: Path) -> None:
+    path, program = tmp_path / "cluster.yml", tmp_path / "runsc"
+    variables = {"kubeforge": {"runtimes": {"gvisor": {"path": str(program)}}}}
+    groups = {"control_plane": _GROUPS["control_plane"]}
+    path.write_text(json.dumps({"all": {"vars": variables, "children": groups}}))
+    inventory = load.load(path)
+    with closing(SshServer({"PATH": "/usr/bin:/bin"})) as server:
+        login = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
+        machine = msgspec.structs.replace(
+            inventory.machines[0], address="127.0.0.1", variables={**login, "ansible_user": "root"}
+        )
+        inventory = msgspec.structs.replace(inventory, machines=(machine,))
+        with pytest.raises(errors.MachineError) as raised:
+            stage.run(inventory, tmp_path / "known_hosts", lambda *_: None)
+    assert any(f"cp1: runtimes.gvisor.path: {program} does not" in line for line in raised.value.problems)
