@@ -1,4 +1,4 @@
-"""`kubeforge images`: lists, pushes and saves the nodes' container images without a registry."""
+"""`kubeforge images`: lists the images that nodes have or need, and copies them without a registry."""
 
 from __future__ import annotations
 
@@ -17,12 +17,22 @@ from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors, progress
-from kubeforge.cli import common, inventories, machine_lookup
-from kubeforge.inventory import model
-from kubeforge.operations.images import archives, cri, engines, listing, nodes, push, references, save
+from kubeforge.cli import common, inventories, machine_lookup, output
+from kubeforge.inventory import load, model
+from kubeforge.operations.images import (
+    archives,
+    cri,
+    engines,
+    listing,
+    nodes,
+    push,
+    references,
+    save,
+)
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
+from kubeforge.workflows import required_images
 
 app = typer.Typer(
     name="images",
@@ -67,6 +77,35 @@ def show(machine: Machines = None, inventory: common.InventoryOption = None) -> 
             name, str(total.images), push.format_size(total.size), push.format_size(total.unused)
         )
     common.console.print(output_table, soft_wrap=True)
+
+
+@inventories.with_inventory_options
+def show_required(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:
+    """List the images that the CNI plugin, built-in objects and add-ons need. It needs no cluster."""
+    cluster_inventory, _ = common.open_cluster(inventory)
+    load.reject_invalid_values(cluster_inventory)
+    requirements = required_images.find(cluster_inventory)
+    notes = list(required_images.notes(cluster_inventory, requirements))
+    if form is output.Format.JSON:
+        images = [
+            {
+                "image": image,
+                "used_by": list(dict.fromkeys(use.source for use in uses)),
+                "inferred": all(use.mention.is_inferred for use in uses),
+                "always_pulled": any(use.mention.always_pulls for use in uses),
+            }
+            for image, uses in requirements.uses_by_image.items()
+        ]
+        output.print_json({"images": images, "notes": notes, "problems": list(requirements.problems)})
+    else:
+        for image in requirements.uses_by_image:
+            typer.echo(image)
+        for note in notes or ([] if requirements.uses else ["this inventory needs no image from a registry"]):
+            typer.echo(f"note: {note}", err=True)
+    if requirements.problems:
+        raise errors.ConfigError(
+            requirements.problems, hint="the list lacks these charts' images; correct their names or values"
+        )
 
 
 @inventories.with_inventory_options
@@ -255,5 +294,6 @@ def _new_table(*headings: str) -> table.Table:
 
 
 app.command("list")(show)
+app.command("required")(show_required)
 app.command("push")(send)
 app.command("save")(fetch)
