@@ -179,7 +179,8 @@ class CloudOutputs(msgspec.Struct, frozen=True, kw_only=True):
 
     `api_host` is the load balancer's name or address. Machines are reached as `ssh_user`, through the bastion
     if there is one. `zones` lists the zones with subnets. `details` holds resource IDs for the cloud
-    controller manager.
+    controller manager. `rule_names` has the resource name of each AWS rule that allows a CIDR. `placement`
+    has the network settings that the machines were created with, if they were recorded.
     """
 
     machines: tuple[CloudMachine, ...]
@@ -188,3 +189,5 @@ class CloudOutputs(msgspec.Struct, frozen=True, kw_only=True):
     zones: tuple[str, ...] = ()
     details: dict[str, Any] = {}
     debian_release: DebianRelease = 12
+    rule_names: dict[str, str] = {}
+    placement: dict[str, tuple[str, ...]] = {}

@@ -94,11 +94,13 @@ def plan_machines(
         extra_machines.append(("bastion", "bastion", 0))
     # These machines are x86_64, but a custom image is built for the control plane's architecture.
     image = settings.image if control_plane.architecture == "x86_64" else ""
+    # Moving one to a zone that was appended would change the API's address.
+    current_zones = {machine.name: max(0, zone_index_of(machine, names)) for machine in existing}
     planned_machines += [
         PlannedMachine(
             name=name,
             group=group,
-            zone=zone,
+            zone=current_zones.get(name, zone),
             size=providers.CLOUDS[provider].small_size,
             disk=providers.CLOUDS[provider].small_disk,
             image=image,

@@ -153,7 +153,9 @@ def with_cloud_outputs(
     )
     api = inventory.settings.api
     balancer_addresses = [
-        machine.public_address for machine in outputs.machines if machine.group == "load_balancer"
+        machine.public_address or machine.address
+        for machine in outputs.machines
+        if machine.group == "load_balancer"
     ]
     names = dict.fromkeys((*api.extra_sans, *balancer_addresses))
     api = msgspec.structs.replace(api, host=api.host or outputs.api_host, extra_sans=tuple(names))

@@ -27,8 +27,11 @@ def run(
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
     state, stage_times = context.state, Counter[str]()
-    # One run for each machine, plus one for the first new machine and one for an earlier unfinished run.
-    for attempts_left in reversed(range(len(clouds.machines_to_replace(inventory, state)) + 3)):
+    # One run for each old or new machine, one more to remove the last old one, and one for an unfinished run.
+    machine_count = max(
+        len(clouds.machines_to_replace(inventory, state)), inventory.settings.cloud.control_plane.count
+    )
+    for attempts_left in reversed(range(machine_count + 3)):
         outcome = pipeline.run(context, inventory, stages, packages=packages)
         stage_times.update(dict(outcome.times))
         if outcome.verify is None or not clouds.is_cloud_provider(inventory.settings):

@@ -27,6 +27,11 @@ def _tag_error(key: str, value: str) -> str:
     return "AWS tags need keys of 1 to 128 characters that do not begin with aws:, and values of at most 256"
 
 
+def _validate_cloud_settings(settings: cloud.CloudSettings) -> interface.Problems:
+    if settings.network.prefixlen < 16 and not settings.existing.network_id:
+        yield "network", f"{settings.network} is too large for a VPC; use a /16 or smaller"
+
+
 def _validate_existing_network(settings: cloud.CloudSettings) -> interface.Problems:
     existing_network, mode = settings.existing, settings.access.mode
     if not re.fullmatch(r"vpc-[0-9a-f]+", existing_network.network_id):
@@ -97,6 +102,7 @@ CLOUD = interface.Cloud(
     small_size="t3.micro",
     zones=_default_zones,
     tag_problem=_tag_error,
+    problems=_validate_cloud_settings,
     network=_NETWORK,
     subnet=_SUBNET,
     network_problems=_validate_existing_network,

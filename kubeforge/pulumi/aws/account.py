@@ -114,6 +114,8 @@ _SEARCHES: dict[str, Callable[[Mapping[str, Any]], Sequence[str]]] = {
     ),
     "LoadBalancer": lambda inputs: aws.lb.get_lbs(tags=inputs["tags"]).arns,
     "TargetGroup": lambda inputs: [aws.lb.get_target_group(tags=inputs["tags"]).arn],
+    # The refresh finds out whether it exists.
+    "Record": lambda inputs: [f"{inputs['zoneId']}_{inputs['name']}_{inputs['type']}"],
     "Listener": lambda inputs: [
         aws.lb.get_listener(load_balancer_arn=inputs["loadBalancerArn"], port=int(inputs["port"])).arn
     ],

@@ -55,11 +55,12 @@ class AwsCluster(pulumi.ComponentResource):
         opts: pulumi.ResourceOptions | None = None,
         machines: Sequence[cloud_layout.PlannedMachine] = (),
         backup_target: str = "",
+        rule_names: Mapping[str, str] | None = None,
     ) -> None:
         """Declare the resources.
 
         `machines` overrides those that the settings plan. `backup_target` is an `s3://bucket/prefix` that the
-        control plane's role may use.
+        control plane's role may use. `rule_names` is that output of the previous update.
 
         Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
@@ -97,7 +98,7 @@ class AwsCluster(pulumi.ComponentResource):
             for spec in planned_machines
         }
         self.nodes = {spec.name: self.machines[spec.name] for spec in planned_machines if spec.is_node}
-        self._create_ingress_rules()
+        self._rule_names = self._create_ingress_rules(rule_names or {})
         load_balancer = (
             self._create_load_balancer(planned_machines) if settings.api_load_balancer == "cloud" else None
         )
@@ -230,7 +231,8 @@ class AwsCluster(pulumi.ComponentResource):
         )
         return groups
 
-    def _create_ingress_rules(self) -> None:
+    def _create_ingress_rules(self, previous_names: Mapping[str, str] | None = None) -> dict[str, str]:
+        """Create the rules, and return the names of those that allow a network or an address."""
         for role in firewall.machine_roles(self._settings):
             aws.vpc.SecurityGroupEgressRule(
                 f"{self.name}-{role}-out",
@@ -240,32 +242,39 @@ class AwsCluster(pulumi.ComponentResource):
                 tags={**self._settings.tags, "Name": f"{self.name}-{role}-out"},
                 opts=self._child_options(),
             )
+        # AWS rejects the same rule twice, even if two settings ask for it.
+        by_key: dict[str, tuple[firewall.Rule, dict[str, Any]]] = {}
         for rule in firewall.rules(self._settings):
-            for suffix, source in self._rule_sources(rule.source):
-                aws.vpc.SecurityGroupIngressRule(
-                    f"{self.name}-{rule.name}{suffix}",
-                    security_group_id=self._security_groups[rule.to].id,
-                    ip_protocol=rule.protocol,
-                    from_port=rule.first,
-                    to_port=rule.last,
-                    description=rule.why,
-                    tags={**self._settings.tags, "Name": f"{self.name}-{rule.name}{suffix}"},
-                    opts=self._child_options(),
-                    **source,
-                )
+            for label, source in self._rule_sources(rule.source):
+                by_key.setdefault(f"{rule.to} {rule.protocol} {rule.first} {label}", (rule, source))
+        prefixes = {key: rule.name for key, (rule, source) in by_key.items() if "cidr_ipv4" in source}
+        names = tables.assign_rule_names(prefixes, previous_names or {})
+        for key, (rule, source) in by_key.items():
+            name = f"{self.name}-{names.get(key, rule.name)}"
+            aws.vpc.SecurityGroupIngressRule(
+                name,
+                security_group_id=self._security_groups[rule.to].id,
+                ip_protocol=rule.protocol,
+                from_port=rule.first,
+                to_port=rule.last,
+                description=rule.why,
+                tags={**self._settings.tags, "Name": name},
+                opts=self._child_options(),
+                **source,
+            )
+        return names
 
     def _rule_sources(self, peer: firewall.Peer) -> list[tuple[str, dict[str, Any]]]:
-        """Return a rule name suffix and the source arguments for each source of a peer."""
-        networks: list[Any] = firewall.peer_cidrs(self._settings, peer)
+        """Return a label and the source arguments for each source of a peer."""
+        networks: dict[str, Any] = {cidr: cidr for cidr in firewall.peer_cidrs(self._settings, peer)}
         if peer == "nodes_outside":
-            node_ips = [machine.public_ip for machine in self.nodes.values()]
-            egress_ips = [address.public_ip for address in self._nat_addresses]
+            owners: Iterable[tuple[str, Any]] = zip(self._zones, self._nat_addresses, strict=False)
             if self._settings.access.mode == "public":
-                egress_ips = node_ips
-            networks = [pulumi.Output.concat(address, "/32") for address in egress_ips]
+                owners = self.nodes.items()
+            networks = {label: pulumi.Output.concat(owner.public_ip, "/32") for label, owner in owners}
         elif not networks:
-            return [("", {"referenced_security_group_id": self._security_groups[peer].id})]
-        return [(f"-{number}", {"cidr_ipv4": network}) for number, network in enumerate(networks)]
+            return [(peer, {"referenced_security_group_id": self._security_groups[peer].id})]
+        return [(label, {"cidr_ipv4": network}) for label, network in networks.items()]
 
     def _create_control_plane_profile(self, backup_target: str) -> aws.iam.InstanceProfile:
         name = f"{self.name}-control-plane"
@@ -460,6 +469,7 @@ class AwsCluster(pulumi.ComponentResource):
                 "ssh_user": SSH_USER,
                 "zones": list(self._zones),
                 "details": details | ({"dns_name": dns.name} if dns.name else {}),
+                "rule_names": self._rule_names,
             }
         )
 

@@ -36,6 +36,7 @@ def build(
     ssh_public_key: str,
     machines: Sequence[cloud_layout.PlannedMachine],
     backup_target: str = "",
+    rule_names: Mapping[str, str] | None = None,
 ) -> Any:
     """Create the component. This runs as the Pulumi program."""
     from kubeforge.pulumi.aws import account
@@ -50,7 +51,12 @@ def build(
         msgspec.structs.replace(machine, zone=machine.zone % len(zones)) for machine in machines
     ]
     return component.AwsCluster(
-        cluster, settings, ssh_public_key, machines=placed_machines, backup_target=backup_target
+        cluster,
+        settings,
+        ssh_public_key,
+        machines=placed_machines,
+        backup_target=backup_target,
+        rule_names=rule_names,
     )
 
 

@@ -43,6 +43,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
             sku=azure.network.PublicIPAddressSkuArgs(name="Standard"),
             zones=list(zones),
             tags=self.tags,
-            opts=self.below(),
+            # Other zones would replace the address, and the API's must outlast an appended zone.
+            opts=self.below(ignore_changes=["zones"] if name == "api" else None),
             **self.location_arguments,
         )

@@ -16,6 +16,7 @@ HOLDS_DISKS = "azure-native:resources:ResourceGroup"
 #: The path of each resource type within its resource group.
 _RESOURCE_ID_TEMPLATES = {
     "compute:VirtualMachine": "Microsoft.Compute/virtualMachines/{vmName}",
+    "dns:RecordSet": "Microsoft.Network/dnsZones/{zoneName}/{recordType}/{relativeRecordSetName}",
     "managedidentity:UserAssignedIdentity": "Microsoft.ManagedIdentity/userAssignedIdentities/{resourceName}",
     "network:ApplicationSecurityGroup": (
         "Microsoft.Network/applicationSecurityGroups/{applicationSecurityGroupName}"

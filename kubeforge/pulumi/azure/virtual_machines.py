@@ -28,6 +28,8 @@ _SPOT_ARGUMENTS: dict[str, Any] = {
 _IGNORED_CHANGES = (
     # A newer image must not replace a running machine.
     "storageProfile.imageReference",
+    # It follows the image, which the machine keeps.
+    "securityProfile",
     # The CSI driver attaches these. After a refresh, an update would detach them from running pods.
     "storageProfile.dataDisks",
     # It applies only to the first boot, and changing it would replace the machine.

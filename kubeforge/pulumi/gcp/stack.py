@@ -24,6 +24,7 @@ _RESOURCE_ID_TEMPLATES = {
     "compute/router:Router": "regions/{region}/routers/{name}",
     "compute/routerNat:RouterNat": "{region}/{router}/{name}",
     "compute/subnetwork:Subnetwork": "regions/{region}/subnetworks/{name}",
+    "dns/recordSet:RecordSet": "managedZones/{managedZone}/rrsets/{name}/{type}",
     "projects/iAMCustomRole:IAMCustomRole": "roles/{roleId}",
     "serviceaccount/account:Account": "serviceAccounts/{accountId}@{project}.iam.gserviceaccount.com",
 }

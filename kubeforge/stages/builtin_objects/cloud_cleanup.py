@@ -15,6 +15,7 @@ from kubeforge.state import local as states
 Progress = Callable[[str, str], None]
 SETTLE_SECONDS = 15.0
 """Seconds in which a controller would recreate a Service or a PVC, if the API server lets it."""
+_RETRY_HINT = "the cloud's machines still run, so fix the cause and run kubeforge down again"
 _FORCE_HINT = "kubeforge down --force skips them; {where}"
 
 
@@ -49,7 +50,7 @@ def delete_cloud_resources(
         )
     except errors.VerifyError as error:
         force_hint = _FORCE_HINT.format(where=manual_cleanup_hint(provider, name))
-        failure = errors.VerifyError(error.message, hint=f"{error.hint}; {force_hint}")
+        failure = errors.VerifyError(error.message, hint=f"{error.hint}; {_RETRY_HINT}; {force_hint}")
     else:
         # A later run must not query the API, which will be gone and has nothing left to delete.
         state.super_admin_kubeconfig.unlink()

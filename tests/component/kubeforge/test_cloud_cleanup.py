@@ -108,6 +108,7 @@ async def test_remaining_load_balancer_fails_down_and_leaves_the_cluster_usable(
     with pytest.raises(errors.VerifyError, match="default/web") as raised:
         await cluster.down()
     assert "--force" in raised.value.hint and cluster.state.super_admin_kubeconfig.exists()
+    assert "run kubeforge down again" in raised.value.hint
     async with asyncio.timeout(60):
         while not await cluster.accepts(cluster.api.create(SERVICES, service("new"))):  # noqa: ASYNC110
             await asyncio.sleep(0.05)

@@ -447,3 +447,10 @@ def test_backup_bucket_in_aws_defaults_to_the_region_of_the_cluster(
     )
     location = backups.object_storage_location(load.load(write(tmp_path, settings)).settings.backup)
     assert location is not None and location.region == region
+
+
+def test_haproxy_machine_without_a_public_address_is_certified_by_its_private_one(tmp_path: Path) -> None:
+    path, outputs = write(tmp_path), cloud_outputs(NAMES)
+    balancer = cloud.CloudMachine(name="lb1", group="load_balancer", address="10.80.128.20")
+    write_outputs(path, msgspec.structs.replace(outputs, machines=(*outputs.machines, balancer)))
+    assert load.load(path).settings.api.extra_sans == ("10.80.128.20",)

@@ -139,3 +139,11 @@ def test_retiring_pool_machine_publishes_updated_state(
         context, pipeline.Outcome(inventory=load.load(cluster.path), leaving=("work-1",))
     )
     assert cluster_lock.reported_machines == [{"cp1"}]
+
+
+def test_one_up_replaces_and_grows_the_control_plane(cluster: Pipeline) -> None:
+    cluster.write(count=1, disk=40)
+    cluster.up()
+    cluster.write(count=5, disk=50)
+    cluster.up()
+    assert cluster.rounds[-1] == "cp2 cp3 cp4 cp5 cp6"

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.stacks import error_hints, interrupted_runs
+from kubeforge.stages.provision.stacks import error_hints, interrupted_runs, state_checks
 from kubeforge.state import local as states
 
 if TYPE_CHECKING:
@@ -151,12 +151,13 @@ class Stack:
         kept: Collection[tuple[str, str]] = (),
         power: str = "",
         find: Callable[[str, Mapping[str, Any]], str] | None = None,
+        expected: state_checks.Expectation | None = None,
     ) -> None:
         """Describe the stack without opening it.
 
         `kept` lists the types and names of protected resources. `power` is the resource type for a machine's
         power state. `find(kind, inputs)` runs inside the Pulumi program and looks up a resource that an
-        interrupted run was creating.
+        interrupted run was creating. Nothing runs unless the stack's state is as `expected`.
         """
         self.cluster_name = cluster
         self.directory = directory
@@ -166,6 +167,13 @@ class Stack:
         self._protected_resources = frozenset(kept)
         self._power_resource_type = power
         self._find_resource_id = find
+        self._expected = expected or state_checks.Expectation()
+
+    def _has_local_state(self) -> bool:
+        return any((self.directory / "backend").glob(".pulumi/stacks/*/*.json"))
+
+    def _check_state(self, exported_state: automation.Deployment) -> None:
+        state_checks.check(self._expected, exported_state.deployment or {}, self._backend_url, self.directory)
 
     def _ensure_passphrase_file(self) -> Path:
         path = self.directory / "passphrase"
@@ -173,7 +181,7 @@ class Stack:
         if self._backend_url and configured_file:
             return Path(configured_file)
         if not path.exists():
-            if any((self.directory / "backend").glob(".pulumi/stacks/*/*.json")):
+            if self._expected.has_machines or self._has_local_state():
                 raise interface.ProvisionError(
                     f"the passphrase of the stack's state is missing: {path}",
                     hint=(
@@ -195,6 +203,9 @@ class Stack:
 
         from kubeforge.stages.provision.stacks import engine_process
 
+        # An empty stack must not be created here, or it could be shared instead of the real one.
+        if self._expected.has_machines and not self._backend_url and not self._has_local_state():
+            raise state_checks.missing_state_error("", self.directory)
         command = find_engine()
         command.told = watch.on_interrupt
         work_dir = states.make_dir(self.directory / "work")
@@ -257,6 +268,7 @@ class Stack:
         from pulumi import automation
 
         exported_state = stack.export_encrypted()
+        self._check_state(exported_state)
         if interrupted_runs.pending_creations(exported_state.deployment or {}):
             exported_state = stack.export_stack()  # the lookup needs all inputs, including secret ones
         old_deployment = deployment = exported_state.deployment or {}
@@ -302,7 +314,13 @@ class Stack:
         Raises: interface.ProvisionError.
         """
         watch = _EventCollector(on_resource, self._power_resource_type)
-        self._run(watch, lambda stack: stack.preview(on_event=watch.on_event, color="never", refresh=True))
+
+        def run_preview(stack: engine_process.Stack) -> None:
+            if self._backend_url:
+                self._check_state(stack.export_encrypted())
+            stack.preview(on_event=watch.on_event, color="never", refresh=True)
+
+        self._run(watch, run_preview)
         return Result(tuple(watch.changes))
 
     def up(self, on_resource: OnResource, *, release: Collection[tuple[str, str]] = ()) -> Result:

@@ -3,11 +3,27 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterator
 
 from kubeforge.config import cloud, cloud_layout
 
 _REVERT_HINT = "revert the setting, or create another cluster"
+
+
+def placement(provider: str, settings: cloud.CloudSettings) -> dict[str, tuple[str, ...]]:
+    """Return the range of a new network, or each zone's subnets in an existing one, by setting."""
+    existing = settings.existing
+    if not existing.network_id:
+        return {"cloud.network": (str(settings.network),)}
+    zones = range(len(cloud_layout.effective_zones(provider, settings)))
+    subnets = {"private": existing.private or existing.public, "public": existing.public or existing.private}
+    unused_kind = {"private": "public", "public": "private"}.get(settings.access.mode)
+    return {
+        f"cloud.existing.{kind}": tuple(names[zone % len(names)] for zone in zones)
+        for kind, names in subnets.items()
+        if names and kind != unused_kind
+    }
 
 
 def forbidden_changes(
@@ -52,6 +68,16 @@ def forbidden_changes(
         )
     if settings.existing.network_id != before.details.get("existing_vpc", ""):
         yield "cloud.existing: the network of a running cluster cannot be replaced", _REVERT_HINT
+    # In every cloud, a machine's zone starts with its region.
+    in_region = re.compile(f"{re.escape(settings.region.lower())}[-a-z]")
+    if moved := next(
+        (machine for machine in before.machines if machine.zone and not in_region.match(machine.zone)), None
+    ):
+        yield (
+            f"cloud.region cannot change to {settings.region}: {moved.name} is in the zone {moved.zone}, "
+            "and machines cannot be moved",
+            _REVERT_HINT,
+        )
     zones = cloud_layout.effective_zones(provider, settings)
     if zones[: len(before.zones)] != before.zones:
         yield (
@@ -75,3 +101,8 @@ def forbidden_changes(
             ),
             "revert cloud.network, or create another cluster",
         )
+    for setting, values in placement(provider, settings).items():
+        previous = before.placement.get(setting, ())
+        if values[: len(previous)] != previous:
+            old, new = (", ".join(dict.fromkeys(names)) for names in (previous, values))
+            yield f"{setting} cannot change from {old} to {new}: machines would be recreated", _REVERT_HINT

@@ -20,7 +20,7 @@ from kubeforge.pulumi import credentials
 from kubeforge.ssh import host_keys
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import keys
-from kubeforge.stages.provision.stacks import automation, immutable_settings
+from kubeforge.stages.provision.stacks import automation, immutable_settings, state_checks
 from kubeforge.state import local as states
 
 SSH_TIMEOUT = 300.0
@@ -68,14 +68,18 @@ class StackProvider:
         except credentials.MissingCredentials as error:
             raise interface.ProvisionError(str(error), hint=error.hint) from error
         key = keys.load_or_generate(clouds.ssh_key_path(self.state))
-        settings = self._pinned_settings(clouds.read_outputs(self.state))
+        outputs = clouds.read_outputs(self.state)
+        settings = self._pinned_settings(outputs)
+        options: dict[str, object] = dict(self._stack_options)
+        if outputs and outputs.rule_names:
+            options["rule_names"] = outputs.rule_names
         return automation.Stack(
             self.cluster_name,
             self.directory,
             backend=self.settings.backend,
             configuration=self._stack_module.configuration(self.settings),
             program=lambda: self._stack_module.build(
-                self.cluster_name, settings, f"{key.public} kubeforge", machines, **self._stack_options
+                self.cluster_name, settings, f"{key.public} kubeforge", machines, **options
             ),
             # Protect the machines that hold etcd's data.
             kept=[
@@ -85,6 +89,10 @@ class StackProvider:
             ],
             power=getattr(self._stack_module, "POWER", ""),
             find=getattr(self._stack_module, "find", None),
+            expected=state_checks.Expectation(
+                has_machines=outputs is not None,
+                new_ssh_key="" if clouds.outputs_file(self.state).exists() else key.public,
+            ),
         )
 
     def _pinned_settings(self, outputs: cloud.CloudOutputs | None) -> cloud.CloudSettings:
@@ -182,14 +190,16 @@ class StackProvider:
         ]
         result = stack.up(self._progress_callback(progress), release=unprotected_resources)
         outputs = msgspec.convert(result.outputs, cloud.CloudOutputs)
-        if any(
+        if self.settings.access.is_public(node=False) and any(
             machine.group in ("bastion", "load_balancer") and not machine.public_address
             for machine in outputs.machines
         ):
             # A stopped machine gets a new address when it is started.
             outputs = msgspec.convert(stack.up(self._progress_callback(progress)).outputs, cloud.CloudOutputs)
         outputs = msgspec.structs.replace(
-            outputs, debian_release=self._pinned_settings(old_outputs).effective_debian_release
+            outputs,
+            debian_release=self._pinned_settings(old_outputs).effective_debian_release,
+            placement=immutable_settings.placement(self._provider_name, self.settings),
         )
         self._drop_stale_host_keys(old_outputs, outputs)
         joined_ids = (
@@ -265,7 +275,7 @@ class StackProvider:
 
     def exists(self) -> bool:
         """Return whether a stack has been created, even partially, and not deleted."""
-        return (self.directory / "passphrase").exists() or (self.directory / "work").exists()
+        return any((self.directory / name).exists() for name in ("passphrase", "work", "outputs.json"))
 
     def describe(self) -> tuple[interface.MachineState, ...]:
         """Return the machines of the last `up`; what has vanished since is found by `preview`."""
