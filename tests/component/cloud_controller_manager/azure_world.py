@@ -249,9 +249,9 @@ class SimulatedAzure:
 
     # -- the API
 
-    def request(self, verb: str, path: str, body: Any = None) -> Any:
+    def request(self, verb: str, path: str, body: Any = None, *, etag: str | None = None) -> Any:
         """Sends a request like a client that waits for the operation to finish. Raises Refusal."""
-        headers = {"Authorization": f"Bearer {TOKEN}"}
+        headers = {"Authorization": f"Bearer {TOKEN}", "If-Match": etag}
         target = f"{path}?api-version={_VERSIONS[path.split('/providers/')[1].split('/')[0]]}"
         status, result, reply_headers = self.answer(verb, target, headers, json.dumps(body).encode())
         poll_path = reply_headers.get("Azure-AsyncOperation", "").removeprefix(self.url)
@@ -412,7 +412,7 @@ class SimulatedAzure:
         value.setdefault("properties", {})
         kind = path.split("/")[-2]
         if kind == "publicIPAddresses":
-            value["properties"].setdefault("ipAddress", f"203.0.113.{self._count % 250}")
+            value["properties"].setdefault("ipAddress", self._public_address(path))
         for name, part in {"routeTables": "routes", "networkSecurityGroups": "securityRules"}.items():
             if kind == name:
                 value["properties"].setdefault(part, [])
@@ -423,6 +423,14 @@ class SimulatedAzure:
             self._complete_load_balancer(path, value["properties"])
         self.resources[path.lower()] = value
         return value
+
+    def _public_address(self, path: str) -> str:
+        """The address that a public IP already has, or else an unused one."""
+        used = {key: value["properties"].get("ipAddress") for key, value in self.resources.items()}
+        candidates = (f"203.0.113.{(self._count + offset) % 250}" for offset in range(250))
+        return used.get(path.lower()) or next(
+            address for address in candidates if address not in used.values()
+        )
 
     def _complete_load_balancer(self, path: str, properties: Any) -> None:
         """Adds the server-set fields to a load balancer's child resources, once they are consistent."""

@@ -258,7 +258,7 @@ class SimulatedGcp:
         if "/addresses/" in path and "address" not in body:
             self._count += 1
             start = "10.80.9" if body["addressType"] == "INTERNAL" else "203.0.113"
-            body["address"] = f"{start}.{self._count % 250}"
+            body["address"] = self._unused_address(start)
         if "/networkEndpointGroups/" in path:
             self.members[path] = []
         if "/instances/" in path:
@@ -277,7 +277,12 @@ class SimulatedGcp:
         for interface in instance["networkInterfaces"]:
             interface["networkIP"] = f"10.80.{self._count // 250}.{self._count % 250 + 1}"
             for access in interface.get("accessConfigs", ()):
-                access.setdefault("natIP", f"198.51.100.{self._count % 250 + 1}")
+                access.setdefault("natIP", self._unused_address("198.51.100"))
+
+    def _unused_address(self, prefix: str) -> str:
+        used = json.dumps(self.resources)
+        candidates = (f"{prefix}.{(self._count + offset) % 250 + 1}" for offset in range(250))
+        return next(address for address in candidates if f'"{address}"' not in used)
 
     def _delete(self, path: str) -> None:
         names = {path, self.resources[path].get("address", path)}

@@ -1,15 +1,16 @@
-"""The simulated AWS as a `plugin.SimulatedCloud`: Pulumi's provider `aws` on top of `AwsEngine`."""
+"""The simulated AWS as a `plugin.SimulatedCloud`: Pulumi's provider `aws` on top of `AwsUpdates`."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from botocore import exceptions
 
 from tests.component.cloud_controller_manager.aws_world import ZONES
-from tests.component.kubeforge.cloud.aws_engine import AwsEngine, Inputs, Made
+from tests.component.kubeforge.cloud.aws_engine import Inputs, Made
+from tests.component.kubeforge.cloud.aws_updates import AwsUpdates
 from tests.component.kubeforge.cloud.plugin import CloudRejection, Properties
 
 #: Kinds whose names the provider makes unique.
@@ -43,7 +44,7 @@ def _has_tags(resource: Mapping[str, Any], tags: Mapping[str, str]) -> bool:
     return tags.items() <= {tag["Key"]: tag["Value"] for tag in resource.get("Tags") or ()}.items()
 
 
-class AwsCloud(AwsEngine):
+class AwsCloud(AwsUpdates):
     """One region. `vcpus` is the account's quota; `zones` are those that it has."""
 
     def __init__(self, client: Callable[[str], Any]) -> None:
@@ -51,6 +52,7 @@ class AwsCloud(AwsEngine):
         self.vcpus = 32
         self.free_plan = False
         self.zones = ZONES
+        self._deleted: set[tuple[str, str]] = set()
 
     # -- what the provider does before and after the service
 
@@ -58,24 +60,20 @@ class AwsCloud(AwsEngine):
         auto_name = {"name": f"{name}-0a1b2c3"} if kind.rpartition(":")[2] in _NAMED else {}
         return {**auto_name, **inputs}
 
-    def replaces(self, kind: str, changed: Collection[str]) -> Collection[str]:
-        in_place = {"state"} if kind.endswith(":InstanceState") else {"tags"}
-        return set(changed) - in_place
-
-    def update(self, kind: str, identity: str, old: Properties, new: Properties) -> Properties:
-        if kind.endswith(":InstanceState"):
-            self.ec2.start_instances(InstanceIds=[identity])
-        else:
-            tags = [{"Key": key, "Value": value} for key, value in new["tags"].items()]
-            self.ec2.create_tags(Resources=[identity], Tags=tags)
-        return {}
+    def create(self, kind: str, name: str, inputs: Mapping[str, Any]) -> Made:
+        identity, outputs = super().create(kind, name, inputs)
+        self._deleted.discard((kind, identity))
+        return identity, outputs
 
     def delete(self, kind: str, identity: str, last_outputs: Properties | None = None) -> None:
         super().delete(kind.rpartition(":")[2], identity)
+        self._deleted.add((kind, identity))
 
     # -- reading: machines always, the rest only where the engine never learned what became of it
 
     def read(self, kind: str, identity: str, last_outputs: Properties) -> Properties | None:
+        if (kind, identity) in self._deleted:
+            return None
         reader = getattr(self, f"_read_{kind.rpartition(':')[2]}", None)
         return last_outputs if reader is None else reader(identity, last_outputs)
 
@@ -114,6 +112,9 @@ class AwsCloud(AwsEngine):
         return {**last_outputs, "arn": identity}
 
     _read_Listener = _read_TargetGroup
+
+    def _read_Record(self, identity: str, last_outputs: Properties) -> Properties | None:
+        return last_outputs if self.find_record(identity) else None
 
     # -- functions
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import enum
+import itertools
 import re
 import threading
 import types
@@ -79,6 +80,8 @@ class AzureAccount:
         world.resources.clear()
         self.other_resources: dict[str, Properties] = {}
         self._outputs: dict[str, Properties] = {}
+        self._addresses: dict[str, str] = {}
+        self._interface_numbers = itertools.count(1)
         self._roles: dict[str, int] = {}
         self._lock = threading.Lock()
         self._created_count = 0
@@ -167,6 +170,8 @@ class AzureAccount:
     def read(self, kind: str, identity: str, last_outputs: Properties) -> Properties | None:
         if identity in self.other_resources:
             return self.other_resources[identity]
+        if hasattr(self, f"_make_{kind.rpartition(':')[2]}"):
+            return None
         try:
             self.world.request("GET", identity)
         except (ApiRejection, IndexError):
@@ -184,11 +189,13 @@ class AzureAccount:
 
     def update(self, kind: str, identity: str, old: Properties, new: Properties) -> Properties:
         if identity in self.other_resources:
+            self.other_resources[identity].pop("tags", None)
             self.other_resources[identity] |= new
             return {}
         type_name, requested = kind.rpartition(":")[2], dict(new)
         self._identity(type_name, requested)
-        return self._put(type_name, identity, requested)
+        self._outputs[identity] = self._put(type_name, identity, requested)
+        return self._outputs[identity]
 
     def delete(self, kind: str, identity: str, last_outputs: Properties) -> None:
         if kind.endswith(":ResourceGroup"):
@@ -240,13 +247,19 @@ class AzureAccount:
             _check_machine(requested)
         if len(requested.get("description", "")) > 140:
             raise CloudRejection(f'Code="SecurityRuleInvalidDescription" {requested["description"]}')
-        created = self.world.request("PUT", identity, body)
+        current = self.world.resources.get(identity.lower(), {})
+        for children in ("securityRules", "routes"):
+            # The provider keeps the children that are resources of their own.
+            if existing := current.get("properties", {}).get(children):
+                body.setdefault("properties", {}).setdefault(children, existing)
+        created = self.world.request("PUT", identity, body, etag=current.get("etag"))
         outputs: Properties = {"name": identity.rpartition("/")[2]}
         if type_name == "PublicIPAddress":
             outputs["ipAddress"] = created["properties"]["ipAddress"]
         elif type_name == "NetworkInterface":
-            number = len(self.world.resources_of("networkInterfaces"))
+            number = next(self._interface_numbers)
             address = f"10.80.{number // 250}.{number % 250 + 4}"
+            address = self._addresses.setdefault(identity, address)
             outputs["ipConfigurations"] = [{**requested["ipConfigurations"][0], "privateIPAddress": address}]
         elif "identity" in requested:
             outputs["identity"] = requested["identity"]

@@ -28,6 +28,7 @@ _ROOT = Path(__file__).parents[4]
 NEWEST = {"x86_64": "ami-00000000000000002", "arm64": "ami-00000000000000012"}
 _IMAGES = (
     ("ami-00000000000000004", "debian-12-amd64-20261101-1", "x86_64", component.DEBIAN_OWNER, "11"),
+    ("ami-00000000000000014", "debian-12-arm64-20261101-1", "arm64", component.DEBIAN_OWNER, "11"),
     ("ami-00000000000000001", "debian-13-amd64-20260101-1", "x86_64", component.DEBIAN_OWNER, "01"),
     (NEWEST["x86_64"], "debian-13-amd64-20260901-1", "x86_64", component.DEBIAN_OWNER, "09"),
     (NEWEST["arm64"], "debian-13-arm64-20260901-1", "arm64", component.DEBIAN_OWNER, "09"),

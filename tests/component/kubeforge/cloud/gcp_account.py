@@ -32,7 +32,7 @@ _IN_PLACE = {
     "Firewall": {"description", "allows", "sourceRanges", "sourceTags", "targetTags", "destinationRanges"},
     "IAMCustomRole": {"title", "permissions", "description"},
     "Instance": {"machineType", "desiredStatus", "labels", "metadata", "tags", "allowStoppingForUpdate"}
-    | {"attachedDisks"},
+    | {"attachedDisks", "bootDisk"},
     "InstanceGroup": {"instances"},
     "RegionBackendService": {"backends", "healthChecks", "connectionDrainingTimeoutSec"},
     "RegionHealthCheck": {"checkIntervalSec", "timeoutSec", "httpsHealthCheck"},
@@ -173,6 +173,11 @@ class GcpAccount:
             changes["status"] = new["desiredStatus"]
             # The provider detaches every disk that the inputs do not list.
             self._attached[new["name"]] = new.get("attachedDisks", [])
+            changes["disks"] = body["disks"]
+            disks = [disk["disks"][0]["initializeParams"] | {"labels": None} for disk in (existing, body)]
+            assert disks[0] == disks[1], "only the labels of a boot disk change in place"
+        elif type_name == "InstanceGroup":
+            changes["members"] = new["instances"]
         self.world.put(path, {**existing, **changes})
         return _resource_outputs(self.world.resources[path])
 
@@ -291,6 +296,7 @@ class GcpAccount:
             body = translate(requested)
             if type_name == "Instance":
                 _check_disks(body)
+                _check_maintenance(body)
             elif type_name == "ForwardingRule":
                 self._check_address(body)
             self.world.request("POST", collection, body)
@@ -328,6 +334,12 @@ def _check_disks(instance: Properties) -> None:
         hyperdisk = kind.startswith("hyperdisk")
         if series in (_NO_HYPERDISK if hyperdisk else _ONLY_HYPERDISK):
             raise CloudRejection(f"Error 400: {kind} disk type cannot be used by {size} machine type.")
+
+
+def _check_maintenance(instance: Properties) -> None:
+    has_gpu = instance["machineType"].rpartition("/")[2].partition("-")[0] in ("a2", "a3", "a4", "g2", "g4")
+    if has_gpu and instance.get("scheduling", {}).get("onHostMaintenance") != "TERMINATE":
+        raise CloudRejection("Error 400: Instances with guest accelerators do not support live migration.")
 
 
 # -- translations: from Pulumi's names to the API's; what is translated is taken out of the inputs
@@ -404,7 +416,7 @@ def _instance_body(inputs: Properties) -> Properties:
         "sourceImage": first["image"],
         "diskSizeGb": str(first["size"]),
         "diskType": f"zones/z/diskTypes/{first['type']}",
-        "labels": first["labels"],
+        "labels": first.get("labels", {}),
     }
     interfaces = [
         {
@@ -420,7 +432,8 @@ def _instance_body(inputs: Properties) -> Properties:
     account = inputs.pop("serviceAccount", None)
     assert inputs.pop("allowStoppingForUpdate") and inputs.pop("desiredStatus") == "RUNNING"
     return {
-        **_pop_fields(inputs, "name", "canIpForward", "labels", "shieldedInstanceConfig", "scheduling"),
+        **_pop_fields(inputs, "name", "canIpForward", "shieldedInstanceConfig", "scheduling"),
+        "labels": inputs.pop("labels", {}),
         "machineType": f"zones/z/machineTypes/{inputs.pop('machineType')}",
         "disks": [{"boot": True, "autoDelete": disk["autoDelete"], "initializeParams": parameters}],
         "networkInterfaces": interfaces,

@@ -12,6 +12,7 @@ only answers for one resource at a time; see `SimulatedCloud` for what it must k
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent import futures
 from typing import Any, Protocol
@@ -81,6 +82,12 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
         self.reshaped_inputs: frozenset[str] = getattr(world, "RESHAPED_INPUTS", frozenset())
         """Inputs whose outputs have another form."""
         self._failures: dict[str, str] = {}
+        self._active_calls, self._calls_changed = 0, threading.Condition()
+
+    def wait_until_idle(self) -> None:
+        """Wait for the calls that a killed engine had started."""
+        with self._calls_changed:
+            assert self._calls_changed.wait_for(lambda: not self._active_calls, 300)
 
     def fail(self, part: str, message: str = "") -> None:
         """Fail resources with `part` in their URN with this message. Without a message, stop failing."""
@@ -88,6 +95,8 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
 
     @contextlib.contextmanager
     def _call(self, verb: str, urn: str, context: Any) -> Iterator[None]:
+        with self._calls_changed:
+            self._active_calls += 1
         try:
             if verb in ("create", "update", "delete"):
                 self.calls.append((verb, urn))
@@ -100,6 +109,10 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
                 self.hook("after", verb, urn)
         except Exception as error:
             context.abort(grpc.StatusCode.UNKNOWN, str(error) or repr(error))
+        finally:
+            with self._calls_changed:
+                self._active_calls -= 1
+                self._calls_changed.notify_all()
 
     # -- what the engine asks once
 
@@ -174,11 +187,12 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
     def Update(self, request: Any, context: Any) -> Any:
         old, new = _from_struct(request.olds), _from_struct(request.news)
         extra = {name: value for name, value in old.items() if name not in _from_struct(request.old_inputs)}
+        updated: Properties = {}
         if not request.preview:
             with self._call("update", request.urn, context):
-                extra |= self.world.update(_parse_urn(request.urn)[0], request.id, old, dict(new))
+                updated = self.world.update(_parse_urn(request.urn)[0], request.id, old, dict(new))
         preserved = {name: old[name] for name in self.reshaped_inputs if name in old}
-        return provider_pb2.UpdateResponse(properties=_to_struct({**extra, **new, **preserved}))
+        return provider_pb2.UpdateResponse(properties=_to_struct({**extra, **new, **updated, **preserved}))
 
     def Delete(self, request: Any, context: Any) -> Any:
         with self._call("delete", request.urn, context):

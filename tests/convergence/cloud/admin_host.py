@@ -1,0 +1,85 @@
+"""Runs the cloud's part of `plan`, `up` and `down`. Nothing is installed on the simulated machines."""
+
+from __future__ import annotations
+
+import datetime
+import json
+from pathlib import Path
+
+from kubeforge import progress
+from kubeforge.config import cloud
+from kubeforge.inventory import clouds, load, model
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.stacks import provider
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
+from kubeforge.state.remote import archive
+from kubeforge.workflows import context as workflow_context
+from kubeforge.workflows import control_plane_replacement, pipeline, preparation
+from tests.convergence.cloud import examples
+
+
+def _ignore(machine: str, text: str) -> None:
+    """Discard progress."""
+
+
+def _remove_replaced(context: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
+    """Stand in for the stages after `provision`: the new machines work, and the old ones are deleted."""
+    if outcome.leaving:
+        _stack_provider(outcome.inventory, context.state).delete_machines(_ignore, outcome.leaving)
+    return workflow_context.update_outcome(outcome, verify=verify.Result(nodes=(), checks=()))
+
+
+def _stack_provider(inventory: model.Inventory, state: states.ClusterState) -> provider.StackProvider:
+    stack_provider = provisioning.provider(inventory, state)
+    assert isinstance(stack_provider, provider.StackProvider)
+    return stack_provider
+
+
+_STAGES = (
+    pipeline.Stage("provision", preparation.provision_machines, lambda _: ""),
+    pipeline.Stage("remove_replaced", _remove_replaced, lambda _: ""),
+)
+
+
+class AdminHost:
+    """A directory with an inventory and its state."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir()
+        self.path = directory / "cloud.yml"
+        self.state = states.ClusterState.for_inventory(self.path, "prod")
+
+    def write(self, settings: examples.Settings) -> None:
+        self.path.write_text(json.dumps(examples.inventory(settings)))
+
+    def load(self) -> model.Inventory:
+        return load.load(self.path)
+
+    @property
+    def outputs(self) -> cloud.CloudOutputs:
+        outputs = clouds.read_outputs(self.state)
+        assert outputs is not None
+        return outputs
+
+    def colleague(self, directory: Path, *, sealed: bool = True) -> AdminHost:
+        """Return a new directory that has the inventory, and only the state that the control plane shares."""
+        other = AdminHost(directory)
+        other.path.write_text(self.path.read_text())
+        archive.replace_shared_files(
+            other.state, archive.read_files(self.state, sealed=sealed), sealed=sealed
+        )
+        return other
+
+    def plan(self) -> tuple[interface.Change, ...]:
+        inventory = self.load()
+        return _stack_provider(inventory, self.state).preview(provisioning.machine_specs(inventory), _ignore)
+
+    def up(self) -> None:
+        now = datetime.datetime.now(datetime.UTC)
+        context = pipeline.Context(state=self.state, reporter=progress.SilentReporter(), now=now)
+        control_plane_replacement.run(context, self.load(), self.load, _STAGES)
+
+    def down(self) -> None:
+        _stack_provider(self.load(), self.state).destroy(_ignore)
