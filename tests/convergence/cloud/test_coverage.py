@@ -71,7 +71,7 @@ def test_inventories_are_valid_and_render_the_csi_images(cloud: str, tmp_path: P
         assert expected == {
             container["image"]
             for obj in manifests.render(resources.path("templates/addons"), values)
-            if obj["kind"] in ("Deployment", "DaemonSet")
+            if obj["kind"] in ("Deployment", "DaemonSet") and "csi" in obj["metadata"]["name"]
             for container in obj["spec"]["template"]["spec"]["containers"]
         }
 
