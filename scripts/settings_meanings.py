@@ -317,8 +317,8 @@ SECTIONS = (
                 "`local` and `libvirt`, and disabled in a cloud. `false` is rejected while volumes exist."
             ),
             "node_storage.path": (
-                "A dedicated directory for the volumes on every node. Choose it before you create the "
-                "first volume, because existing volumes are not moved."
+                "A dedicated directory for the volumes on every node. It cannot be changed while "
+                "it has volumes."
             ),
             "node_storage.default": (
                 "Makes this the default StorageClass for PVCs that name none. Another default "
@@ -349,7 +349,7 @@ SECTIONS = (
             ),
             "encryption_at_rest": (
                 "How Secrets are encrypted in the datastore. Follows `hardening` by default. On a "
-                "running cluster, the first `up` distributes the key and the second starts encrypting. "
+                "running cluster, `up` first distributes the key, and then starts encrypting. "
                 "To encrypt existing Secrets, run `kubectl get secrets -A -o json \\| kubectl replace -f "
                 "-`."
             ),

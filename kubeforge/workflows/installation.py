@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import threading
 from collections.abc import Sequence
 from concurrent import futures
@@ -206,6 +207,17 @@ def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
         context.reporter.note(f"uncordoned after a failed run: {', '.join(uncordoned_nodes)}")
     has_addons = addon_stage.has_addon_records(context.state)
     return update_outcome(outcome, addons=(*outcome.addons, *changed_objects), extended=has_addons)
+
+
+def start_encrypting(context: Context, outcome: Outcome) -> Outcome:
+    """Let the API servers encrypt Secrets, now that all of them can read what the others write."""
+    if context.scope.limit:
+        return outcome
+    pki.run(outcome.inventory, context.state, context.now)
+    _publish_state(context, outcome)
+    counts = collections.Counter(outcome.converge.changed if outcome.converge else {})
+    counts.update(_roll_out_roles(context, outcome).changed)
+    return update_outcome(outcome, converge=converge.Result(changed=dict(counts)))
 
 
 def run_verify(context: Context, outcome: Outcome) -> Outcome:

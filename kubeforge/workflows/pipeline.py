@@ -145,6 +145,12 @@ STAGES = (
         needed=lambda outcome: _has_addons(outcome, first=True),
     ),
     Stage(
+        "encryption",
+        installation.start_encrypting,
+        _converge_summary,
+        needed=lambda outcome: bool(outcome.pki and outcome.pki.encrypts_later),
+    ),
+    Stage(
         "verify",
         installation.run_verify,
         lambda outcome: "; ".join(outcome.verify.checks) if outcome.verify else "",

@@ -178,7 +178,13 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
     joining_names = kubelet_certificates.nodes_needing_bootstrap(
         outcome.inventory, outcome.facts, context.state, context.now
     )
-    result = pki.run(outcome.inventory, context.state, context.now, joining=joining_names)
+    result = pki.run(
+        outcome.inventory, context.state, context.now, joining=joining_names, may_start_encrypting=False
+    )
+    if result.encrypts_later and context.scope.limit:
+        context.reporter.note(
+            "warning: Secrets are encrypted only after a run of kubeforge up without --limit"
+        )
     for warning in result.warnings:
         context.reporter.note(f"warning: {warning}")
     return update_outcome(outcome, pki=result)

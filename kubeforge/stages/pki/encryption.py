@@ -2,7 +2,7 @@
 
 Every configuration can read what any other wrote, so changing the setting never makes data unreadable. A
 running cluster's first configuration still writes plain text, because an API server without the key could not
-read the others' writes. The next run enables encryption.
+read the others' writes. `up` enables encryption in a second rollout.
 
 During a rotation there are two keys, and the first encrypts; see `kubeforge.stages.pki.rotation`.
 

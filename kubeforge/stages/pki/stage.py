@@ -35,11 +35,15 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The stage's changes, and the bootstrap token, which is empty if no node has to join."""
+    """The stage's changes, and the bootstrap token, which is empty if no node has to join.
+
+    With `encrypts_later`, another run has to start the encryption of Secrets once the key is distributed.
+    """
 
     changes: tuple[Change, ...]
     bootstrap_token: str
     warnings: tuple[str, ...] = ()
+    encrypts_later: bool = False
 
 
 def run(
@@ -49,15 +53,17 @@ def run(
     *,
     dry_run: bool = False,
     joining: frozenset[str] | None = None,
+    may_start_encrypting: bool = True,
 ) -> Result:
     """Update the keys and certificates in `state` to match `inventory`.
 
     The `joining` nodes get a new bootstrap token. If that is None, new machines are assumed to be joining,
-    and those of an unfinished run keep its token.
+    and those of an unfinished run keep its token. `may_start_encrypting` says that the API servers have an
+    encryption key that an earlier run created.
 
     Raises: errors.StateError when a CA is expired or damaged.
     """
-    return _PkiReconciler(inventory, state, now, dry_run, joining).run()
+    return _PkiReconciler(inventory, state, now, dry_run, joining).run(may_start_encrypting)
 
 
 def check_cas(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
@@ -110,13 +116,13 @@ class _PkiReconciler:
         self.warnings: list[str] = []
         self.shared_files: dict[str, bytes] = {}
 
-    def run(self) -> Result:
+    def run(self, may_start_encrypting: bool = True) -> Result:
         is_new = self.state.is_new_cluster
         cas: dict[desired_certificates.Ca, certificates.CertificateAuthority] = {}
         for path in desired_certificates.CA_COMMON_NAMES:
             cas[path] = self.ensure_ca(path)
         self._ensure_service_account_key()
-        self._ensure_encryption_config(is_new=is_new)
+        encrypts_later = self._ensure_encryption_config(is_new=is_new, may_start=may_start_encrypting)
         token = self._ensure_bootstrap_token() if self.joining_nodes else ""
         for machine in self.inventory.machines:
             self._ensure_machine_files(machine, cas, token)
@@ -124,7 +130,10 @@ class _PkiReconciler:
             self.ensure_kubeconfig(self.state.root, ADMIN_HOST, config, cas["ca"])
         self._remove_departed_machines()
         return Result(
-            changes=tuple(self.changes), bootstrap_token=token, warnings=tuple(dict.fromkeys(self.warnings))
+            changes=tuple(self.changes),
+            bootstrap_token=token,
+            warnings=tuple(dict.fromkeys(self.warnings)),
+            encrypts_later=encrypts_later,
         )
 
     def _record_change(self, machine: str, path: str, action: str, reason: str) -> None:
@@ -203,28 +212,30 @@ class _PkiReconciler:
         self._write_unless_dry_run(self.state.pki_dir / "sa.pub", public_keys)
         self.shared_files |= {"sa.key": pem, "sa.pub": public_keys}
 
-    def _ensure_encryption_config(self, *, is_new: bool) -> None:
-        """Write the encryption configuration once requested, and keep it while data may depend on it."""
+    def _ensure_encryption_config(self, *, is_new: bool, may_start: bool = True) -> bool:
+        """Write the encryption configuration once requested, and keep it while data may depend on it.
+
+        Return whether it only distributes the key so far.
+        """
         path = self.state.pki_dir / encryption.KEY_PATH
         requested_provider = hardening.encryption_provider(self.inventory.settings, self.state)
         file_existed = path.exists()
         if file_existed:
             keys = rotation.EncryptionKeyRotation(self.state).load_keys()
         elif requested_provider == "none":
-            return
+            return False
         else:
             keys = (encryption.generate_key(),)
             self._write_unless_dry_run(path, encryption.write(keys))
             self._record_change(ADMIN_HOST, f"pki/{encryption.KEY_PATH}", "create", "missing")
-        first_provider = requested_provider if file_existed or is_new else "none"
-        if first_provider != requested_provider:
-            self.warnings.append(
-                "encryption at rest: this run distributes the key; run kubeforge up once more to "
-                "start encrypting"
-            )
+        config = self.state.encryption_config_file
+        is_encrypting = config.exists() and config.read_text() != encryption.render(keys, "none")
+        can_encrypt = is_new or (file_existed and (may_start or is_encrypting))
+        first_provider = requested_provider if can_encrypt else "none"
         text = encryption.render(keys, first_provider)
         self._write_unless_dry_run(self.state.encryption_config_file, text)
         self.shared_files[self.state.encryption_config_file.name] = text.encode()
+        return first_provider != requested_provider
 
     def _nodes_still_joining(self) -> frozenset[str]:
         machine_dirs = {

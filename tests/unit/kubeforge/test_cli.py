@@ -214,7 +214,7 @@ def test_pipeline_stages_are_in_dependency_order() -> None:
     names = [stage.name for stage in pipeline.STAGES]
     first = ["prepare", "provision", "preflight", "webhooks", "remove_machines", "pki"]
     middle = ["bundle", "etcd", "upgrade", "converge", "images", "builtin_objects", "os_updates"]
-    last = ["cni_addons", "verify", "remove_replaced", "user_addons"]
+    last = ["cni_addons", "encryption", "verify", "remove_replaced", "user_addons"]
     assert names == [*first, *middle, *last]
     assert [stage.name for stage in pipeline.stages_up_to("pki")] == first
 

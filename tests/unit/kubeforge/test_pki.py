@@ -261,7 +261,8 @@ def test_new_cluster_encrypts_at_rest_with_key_only_on_control_plane(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     encrypting = _with_encryption_at_rest(inventory, "aescbc")
-    assert stage.run(encrypting, state, NOW).warnings == ()
+    assert not stage.run(encrypting, state, NOW).encrypts_later
+    assert not stage.run(encrypting, state, NOW, may_start_encrypting=False).encrypts_later
     texts = {
         (state.machines_dir / machine.name / "pki" / "encryption.yaml").read_text()
         for machine in encrypting.control_plane
@@ -279,8 +280,9 @@ def test_existing_cluster_enables_encryption_at_rest_in_two_runs(
     machine = inventory.control_plane[0]
     assert not list((state.machines_dir / machine.name).rglob("encryption*"))
     encrypting = _with_encryption_at_rest(inventory, "secretbox")
-    (warning,) = stage.run(encrypting, state, NOW).warnings
-    assert "run kubeforge up once more" in warning
+    assert stage.run(encrypting, state, NOW).encrypts_later
+    # The rollout of the key may have been interrupted.
+    assert stage.run(encrypting, state, NOW, may_start_encrypting=False).encrypts_later
     assert _encryption_providers(state, machine) == ["identity", "aescbc", "secretbox"]
     assert stage.run(encrypting, state, NOW).warnings == ()
     assert _encryption_providers(state, machine) == ["secretbox", "aescbc", "identity"]
