@@ -63,9 +63,9 @@
         volumes: /var/lib/kubeforge/volumes
         any_uid: "????????-????-????-????-????????????"
       kubeforge.machine.reset:
-        units: >-
-          {{ (kubeforge_announcer_units + kubeforge_units) | reverse | list
-          + ['kube-network-bird', 'cluster-backup.timer', 'kubeforge-renewal', 'kubeforge-firewall'] }}
+        features: "{{ kubeforge_feature_table }}"
+        wanted: "{{ kubeforge_features }}"
+        pod_cidrs: "{{ kubeforge_pod_cidr.split(',') if inventory_hostname in groups.cluster else [] }}"
         container_runtime_endpoint: "{{ kubeforge_cri_endpoint | default('') }}"
         mounts: [/var/lib/kubelet/]
         cleanups:
@@ -78,14 +78,13 @@
           gateway: [/var/lib/gateway]
           haproxy: [/etc/haproxy/haproxy.cfg]
           keepalived: [/etc/keepalived/keepalived.conf]
-        links: "{{ ['cni0', 'kubeforge.1', 'kubeforge-wg0'] + kubeforge_network_plugin.links | default([]) }}"
+        links: [cni0]
         tables: [ip kube-proxy, ip6 kube-proxy, inet kubeforge-network, inet kubeforge-policy, inet kubeforge-ipsec]
         paths:
           - /etc/kubernetes
           - /etc/systemd/system/*.service.d/kubeforge.conf
           - /etc/cni/net.d/10-kubeforge.conflist
           - /etc/swanctl/*/kubeforge*
-          - "/etc/cni/net.d/{{ kubeforge_network_plugin.conflist | default('', true) or '10-kubeforge.conflist' }}"
           - /etc/NetworkManager/conf.d/kubeforge-cni.conf
           - /etc/systemd/networkd.conf.d/kubeforge*.conf
           - /etc/needrestart/conf.d/kubeforge.conf
@@ -115,11 +114,11 @@
           - /var/lib/cni/results/kubeforge-*
           - /var/lib/cni/kubeforge-chained-plugins.json
           - /var/lib/cni/results/cni-loopback-*
-          - "/var/lib/cni/{{ '*/cbr0*' if kubeforge_network_plugin.name | default('') == 'flannel' else 'networks/kubeforge' }}"
           - /var/log/kube-apiserver
           - /var/log/log-shipper
           - /var/log/pods
           - /var/log/containers
+          - /run/cni-ipam-state/kubeforge
           - /run/kube-network
         linked:
           /etc/kubernetes: [pki, manifests, "*.conf", "*.yaml", "*.zip"]
@@ -148,6 +147,7 @@
           - /opt/containerd
           - /opt/cni/bin
           - /opt/cni
+          - /run/cni-ipam-state
           - /var/lib/cni/*
           - /var/lib/cni
         written:
@@ -158,6 +158,5 @@
           - /etc/systemd/system/*.service.d/*.conf
           - /usr/local/bin/ctr
           - /usr/local/bin/etcd[cu]tl
-        users: [kube-apiserver, kube-scheduler, kube-controller-manager, cluster-dns, metrics-server, cloud-controller-manager, gateway,
-                metrics-relay]
+        users: [etcd]
         group: kubernetes

@@ -3,6 +3,7 @@
 # No task waits for another machine until the last play. Services start in the background and retry their connections.
 # `kubeforge` runs only the roles whose inputs have changed, by their tags: see kubeforge/stages/converge/selection.py.
 # On a running cluster it runs several times, as a rollout: see kubeforge/operations/upgrade/config_rollout.py.
+# With kubeforge_keeps_records, machines record each role's files. No role removes itself: the last task removes what is no longer wanted.
 # group_vars derives the roles' variables from settings that `kubeforge` has validated, and the tests check them against the
 # roles' argument specs. Validation is off here, because it would make up a quarter of the tasks in every run.
 
@@ -88,12 +89,12 @@
       when: kubeforge_imports_images | default(false)
     - name: Pod network
       ansible.builtin.import_role: {name: kube_network, rolespec_validate: false}
-      when: kubeforge_has_kube_network
+      when: "'kube-network' in kubeforge_features"
     - name: Kubelet
       ansible.builtin.import_role: {name: kubelet, rolespec_validate: false}
     - name: Service proxy
       ansible.builtin.import_role: {name: kube_proxy, rolespec_validate: false}
-      when: kubeforge_kube_proxy | default(true)
+      when: "'kube-proxy' in kubeforge_features"
     - name: Certificate renewal
       ansible.builtin.import_role: {name: renewal, rolespec_validate: false}
 
@@ -105,19 +106,6 @@
     - name: Prepare for a third-party CNI plugin
       ansible.builtin.import_role: {name: cni, tasks_from: foreign, rolespec_validate: false}
       tags: [cni]
-    - name: Remove kube-network
-      ansible.builtin.import_role: {name: kube_network, tasks_from: remove, rolespec_validate: false}
-      when: not kubeforge_has_kube_network
-      tags: [kube_network]
-
-- name: Third-party service proxy
-  hosts: without_kube_proxy
-  gather_facts: false
-  strategy: free
-  tasks:
-    - name: Remove kube-proxy
-      ansible.builtin.import_role: {name: kube_proxy, tasks_from: remove, rolespec_validate: false}
-      tags: [kube_proxy]
 
 - name: Node storage
   hosts: node_storage
@@ -162,8 +150,10 @@
       ansible.builtin.import_role: {name: kube_controller_manager, rolespec_validate: false}
     - name: Cluster DNS
       ansible.builtin.import_role: {name: cluster_dns, rolespec_validate: false}
+      when: "'cluster-dns' in kubeforge_features"
     - name: Metrics server
       ansible.builtin.import_role: {name: metrics_server, rolespec_validate: false}
+      when: "'metrics-server' in kubeforge_features"
 
 - name: Cloud
   hosts: cloud_controllers
@@ -195,4 +185,11 @@
         names: "{{ kubeforge_units }}"
         release: "{{ base_identity.release | default('') }}"
       when: kubeforge_rollout is not defined or kubeforge_rollout.held is not exists
+      tags: [always, wait]
+    - name: Remove what is no longer wanted
+      kubeforge.machine.prune:
+        features: "{{ kubeforge_feature_table }}"
+        wanted: "{{ kubeforge_features }}"
+        volume_directory: "{{ node_storage_path if 'node-storage' in kubeforge_features else '' }}"
+        held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"
       tags: [always, wait]

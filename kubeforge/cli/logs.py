@@ -15,35 +15,19 @@ from kubeforge import errors
 from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
+from kubeforge.inventory.features import table as features
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
 from kubeforge.stages.provision import stage as provisioning
 
 UNITS = (
-    "etcd",
-    "kube-apiserver",
-    "kube-controller-manager",
-    "kube-scheduler",
-    "kubelet",
-    "kube-proxy",
-    "kube-network",
-    "node-storage",
-    "cluster-dns",
-    "metrics-server",
-    "cloud-controller-manager",
-    "cluster-backup",
-    "containerd",
-    "haproxy",
-    "keepalived",
-    "kube-network-bird",
-    "kube-network-keepalived",
+    *(
+        unit
+        for feature in features.FEATURES
+        for unit in (*feature.units, *feature.other_units)
+        if "." not in unit
+    ),
     "strongswan",
-    "gateway",
-    "gateway-haproxy",
-    "log-shipper",
-    "metrics-relay",
-    "kubeforge-firewall",
-    "kubeforge-renewal",
 )
 _COLOURS = (36, 33, 32, 35, 34, 31)
 

@@ -43,6 +43,10 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     kubelet: kubelets.KubeletSettings = kubelets.KubeletSettings()
 
     @property
+    def is_node(self) -> bool:
+        return "control_plane" in self.groups or "workers" in self.groups
+
+    @property
     def ssh_host(self) -> str:
         return str(self.variables.get("ansible_host") or self.address)
 

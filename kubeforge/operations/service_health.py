@@ -11,21 +11,15 @@ from concurrent import futures
 
 import msgspec
 
-from kubeforge.config import bgp, network_plugins, node_storage
+from kubeforge.config import bgp
 from kubeforge.inventory import model
+from kubeforge.inventory.features import table as features
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.preflight import checks
 from kubeforge.stages.verify import functions
 from kubeforge.state import local as states
 
 PROGRAM = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote/service_checks.py"
 _MAX_CONNECTIONS = 64
-_UNITS_OF_ROLE = {
-    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
-    "etcd": ("etcd",),
-    "workers": (),
-    "load_balancer": ("haproxy",),
-}
 
 
 class Service(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,22 +52,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
 def required_units(inventory: model.Inventory, machine: model.Machine) -> list[str]:
     """Return the units that have to run on a machine."""
-    settings = inventory.settings
-    names = [unit for role in checks.roles_of(inventory, machine) for unit in _UNITS_OF_ROLE[role]]
-    names += ["keepalived"] if settings.api.vip and machine in inventory.load_balancer else []
-    if machine in inventory.cluster:
-        names += [] if settings.container_runtime.endpoint else ["containerd"]
-        names += ("kubelet", *network_plugins.systemd_units(settings))
-        names += ["node-storage"] if node_storage.is_enabled(settings.node_storage, settings.provider) else []
-        names += ["gateway", "gateway-haproxy"] if settings.gateway.enabled else []
-        names += ["log-shipper"] if settings.logs.store else []
-        names += ["metrics-relay"] if settings.monitoring.enabled else []
-        names += [bgp.UNIT] if settings.network.bgp.peers_for_labels(machine.labels) else []
-    if machine in inventory.control_plane:
-        names += ["cluster-dns"] if settings.dns.provider == "kubeforge" else []
-        names += ["metrics-server"] if settings.metrics_server else []
-        names += ["cloud-controller-manager"] if inventory.cloud_provider else []
-    return names
+    has_bgp_peers = machine.is_node and inventory.settings.network.bgp.peers_for_labels(machine.labels)
+    return [*features.units_on(inventory, machine), *([bgp.UNIT] if has_bgp_peers else [])]
 
 
 def read(

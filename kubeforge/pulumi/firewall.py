@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 
 from kubeforge.config import cloud, monitoring, network_plugins
+from kubeforge.inventory.features import table as features
 
 #: A machine role, or `balancer` for the cloud's API load balancer.
 Role = Literal["control_plane", "workers", "load_balancer", "bastion", "balancer"]
@@ -29,9 +30,10 @@ Peer = Literal[
     "iap",
 ]
 
-API = 6443
+API = features.API_PORT
 SSH = 22
 VXLAN = network_plugins.VXLAN_PORT
+_KUBELET, _METRICS_SERVER = str(features.KUBELET_PORT), str(monitoring.DIRECT_PORTS["metrics-server"])
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,17 +70,19 @@ def _build_rule(
 
 _NODE_ROLES: tuple[Role, ...] = ("control_plane", "workers")
 _BASE_RULES = (
-    _build_rule("control_plane", "control_plane", "tcp", "2379-2380", "etcd: clients and peers"),
+    _build_rule("control_plane", "control_plane", "tcp", features.ETCD_PORTS, "etcd: clients and peers"),
     _build_rule("control_plane", "control_plane", "tcp", f"{API}", "the API"),
     _build_rule("control_plane", "workers", "tcp", f"{API}", "the API"),
     *(
-        _build_rule("control_plane", source, protocol, "53", "cluster DNS")
+        _build_rule("control_plane", source, protocol, f"{features.DNS_PORT}", "cluster DNS")
         for source in _NODE_ROLES
         for protocol in ("tcp", "udp")
     ),
-    _build_rule("control_plane", "control_plane", "tcp", "4443", "the API servers reach metrics servers"),
+    _build_rule(
+        "control_plane", "control_plane", "tcp", _METRICS_SERVER, "the API servers reach metrics servers"
+    ),
     *(
-        _build_rule(target_role, "control_plane", "tcp", "10250", "the API servers reach kubelets")
+        _build_rule(target_role, "control_plane", "tcp", _KUBELET, "the API servers reach kubelets")
         for target_role in _NODE_ROLES
     ),
     *(
@@ -89,17 +93,22 @@ _BASE_RULES = (
 )
 _METRICS_RULES = (
     *(
-        _build_rule(target_role, "workers", "tcp", "10250", "Prometheus scrapes kubelets")
+        _build_rule(target_role, "workers", "tcp", _KUBELET, "Prometheus scrapes kubelets")
         for target_role in _NODE_ROLES
     ),
-    _build_rule("control_plane", "workers", "tcp", "4443", "Prometheus scrapes metrics servers"),
+    _build_rule("control_plane", "workers", "tcp", _METRICS_SERVER, "Prometheus scrapes metrics servers"),
     *(
-        _build_rule("control_plane", source, "tcp", "10257-10259", "Prometheus scrapes controllers")
+        _build_rule(
+            "control_plane", source, "tcp", features.CONTROLLER_PORTS, "Prometheus scrapes controllers"
+        )
         for source in _NODE_ROLES
     ),
     *(
         _build_rule(target_role, source, "tcp", str(port), f"Prometheus scrapes {name}")
-        for name, port in (("node-exporter", 9100), ("metrics-relay", monitoring.RELAY_PORT))
+        for name, port in (
+            ("node-exporter", features.NODE_EXPORTER_PORT),
+            ("metrics-relay", monitoring.RELAY_PORT),
+        )
         for target_role in _NODE_ROLES
         for source in _NODE_ROLES
     ),

@@ -9,38 +9,16 @@ kubeforge_any_address: "{{ '::' if ':' in kubeforge_address ~ kubeforge_second_a
 kubeforge_flags: "{{ kubeforge_component_flags | default({}) }}"
 kubeforge_is_control_plane: "{{ inventory_hostname in groups.control_plane }}"
 
-# This machine's systemd units, in dependency order.
-kubeforge_units: >-
-  {{ (['etcd'] if inventory_hostname in groups.etcd else [])
-     + (['kube-apiserver'] if kubeforge_is_control_plane else [])
-     + (['haproxy'] if inventory_hostname in groups.load_balancer else [])
-     + (['keepalived'] if inventory_hostname in groups.load_balancer and kubeforge_api_vip else [])
-     + (kubeforge_controller_units if kubeforge_is_control_plane else [])
-     + (['containerd'] if kubeforge_cri_endpoint is undefined and inventory_hostname in groups.cluster else [])
-     + ((['kubelet'] + kubeforge_network_units) if inventory_hostname in groups.cluster else [])
-     + (['node-storage'] if kubeforge_node_storage | default(false) and inventory_hostname in groups.cluster else [])
-     + (['gateway', 'gateway-haproxy'] if kubeforge_gateway is defined and inventory_hostname in groups.cluster else [])
-     + (['metrics-relay'] if kubeforge_is_monitored and inventory_hostname in groups.cluster else [])
-     + (['log-shipper'] if kubeforge_logs is defined and inventory_hostname in groups.cluster else []) }}
-
-kubeforge_controller_units: >-
-  {{ ['kube-controller-manager', 'kube-scheduler'] + (['cluster-dns'] if cluster_dns_state == 'present' else [])
-     + (['metrics-server'] if kubeforge_metrics_server else []) + kubeforge_cloud_units }}
-kubeforge_cloud_units: "{{ ['cloud-controller-manager'] if kubeforge_cloud_provider | default('') else [] }}"
-# With a third-party CNI plugin, kube-network runs only to announce LoadBalancer addresses.
-kubeforge_has_kube_network: "{{ kubeforge_network_plugin is not defined or kubeforge_load_balancer_addresses is defined }}"
-kubeforge_network_units: >-
-  {{ (['kube-proxy'] if kubeforge_kube_proxy | default(true) else []) + (['kube-network'] if kubeforge_has_kube_network else []) }}
+kubeforge_own_features: "{{ kubeforge_features | map('extract', kubeforge_feature_table) | list }}"
 # kube-network starts this unit when it has an address to announce, so the playbooks do not wait for it.
-kubeforge_announcer_units: >-
-  {{ ['kube-network-keepalived'] if kubeforge_load_balancer_addresses is defined and inventory_hostname in groups.cluster else [] }}
+kubeforge_announcer_units: "{{ ['kube-network-keepalived'] if 'metal-load-balancer' in kubeforge_features else [] }}"
 
 kubeforge_encryption_modules:
   none: []
   wireguard: [wireguard]
   ipsec: ["{{ 'esp6' if ':' in kubeforge_address else 'esp4' }}"]
 kubeforge_has_virtual_servers: >-
-  {{ kubeforge_proxy_mode == 'ipvs' and kubeforge_kube_proxy | default(true) and inventory_hostname in groups.cluster }}
+  {{ kubeforge_proxy_mode == 'ipvs' and 'kube-proxy' in kubeforge_features }}
 kubeforge_kernel_modules: >-
   {{ (kubeforge_encryption_modules[kubeforge_network_encryption | default('none')] if inventory_hostname in groups.cluster else [])
      + (['ip_vs'] if kubeforge_has_virtual_servers else []) }}
@@ -49,6 +27,7 @@ base_needs: "{{ ['/proc/sys/net/bridge'] + kubeforge_kernel_modules | map('regex
 # The sysctls that upstream's kubelet sets at startup.
 kubeforge_kubelet_sysctls: {vm.overcommit_memory: 1, vm.panic_on_oom: 0, kernel.panic: 10, kernel.panic_on_oops: 1}
 base_own_kernel_sysctls: "{{ kubeforge_kubelet_sysctls if inventory_hostname in groups.cluster else {} }}"
+base_service_sysctls: "{{ kubeforge_own_features | selectattr('sysctls', 'defined') | map(attribute='sysctls') | flatten }}"
 base_firewall_rules: "{{ kubeforge_firewall_rules if kubeforge_manage_firewall else [] }}"
 base_firewall_groups:
   machines: "{{ kubeforge_machine_sources }}"
@@ -65,8 +44,7 @@ base_identity: "{{ kubeforge_identity | default({}) }}"
 
 python_services_bundle: "{{ kubeforge_bundle_dir }}"
 python_services_python: "{{ (lookup('file', kubeforge_bundle_dir ~ '/manifest.json') | from_json).target.python }}"
-python_services_users: >-
-  {{ (['kube-apiserver'] + kubeforge_controller_units) if kubeforge_is_control_plane else [] }}
+python_services_users: "{{ kubeforge_own_features | selectattr('user', 'defined') | map(attribute='user') | list }}"
 
 cni_release: "{{ kubeforge_software.cni_plugins | default({}) }}"
 cni_plugin: "{{ kubeforge_network_plugin.name | default('kubeforge') }}"
@@ -165,7 +143,6 @@ kube_controller_manager_gateway: "{{ kubeforge_gateway.mode | default('') }}"
 kube_controller_manager_extra_flags: "{{ kubeforge_flags['kube-controller-manager'] | default({}) }}"
 
 cloud_controller_manager_files: "{{ kubeforge_own_files }}"
-cloud_controller_manager_state: "{{ 'present' if kubeforge_cloud_provider is defined else 'absent' }}"
 cloud_controller_manager_cloud_provider: "{{ kubeforge_cloud_provider | default('') }}"
 cloud_controller_manager_cloud_config: "{{ kubeforge_cloud_config | default('') }}"
 cloud_controller_manager_cluster_name: "{{ kubeforge_cluster_name }}"
@@ -175,7 +152,6 @@ cloud_controller_manager_log_verbosity: "{{ kubeforge_log_verbosity }}"
 cloud_controller_manager_extra_flags: "{{ kubeforge_flags['cloud-controller-manager'] | default({}) }}"
 
 cluster_dns_files: "{{ kubeforge_own_files }}"
-cluster_dns_state: "{{ 'absent' if kubeforge_dns_provider is defined else 'present' }}"
 cluster_dns_upstream_servers: "{{ kubeforge_dns_upstream_servers | default([]) }}"
 cluster_dns_stub_domains: "{{ kubeforge_dns_stub_domains | default([]) }}"
 cluster_dns_hosts: "{{ kubeforge_dns_hosts | default([]) }}"
@@ -188,7 +164,6 @@ cluster_dns_log_verbosity: "{{ kubeforge_log_verbosity }}"
 cluster_dns_extra_flags: "{{ kubeforge_flags['cluster-dns'] | default({}) }}"
 
 metrics_server_files: "{{ kubeforge_own_files }}"
-metrics_server_state: "{{ 'present' if kubeforge_metrics_server else 'absent' }}"
 metrics_server_node_name: "{{ kubeforge_node_name }}"
 metrics_server_bind_address: "{{ kubeforge_any_address }}"
 metrics_server_address: "{{ kubeforge_address }}"
@@ -251,13 +226,11 @@ renewal_keys: >-
   {{ (['pki/front-proxy-ca.key'] + ([] if kubeforge_datastore == 'sqlite' else ['pki/etcd/ca.key'])) if kubeforge_is_control_plane else [] }}
 
 node_storage_files: "{{ kubeforge_own_files }}"
-node_storage_state: "{{ 'present' if kubeforge_node_storage | default(false) else 'absent' }}"
 node_storage_node_name: "{{ kubeforge_node_name }}"
 node_storage_path: "{{ kubeforge_node_storage_path }}"
 node_storage_log_verbosity: "{{ kubeforge_log_verbosity }}"
 node_storage_extra_flags: "{{ kubeforge_flags['node-storage'] | default({}) }}"
 
-gateway_state: "{{ 'present' if kubeforge_gateway is defined else 'absent' }}"
 gateway_files: "{{ kubeforge_own_files }}"
 gateway_timeout: "{{ kubeforge_gateway.timeout | default(60) }}"
 gateway_max_connections: "{{ kubeforge_gateway.max_connections | default(8000) }}"
@@ -274,14 +247,12 @@ kube_controller_manager_bind_address: "{{ kubeforge_metrics_address }}"
 cloud_controller_manager_bind_address: "{{ kubeforge_metrics_address }}"
 metrics_relay_bind_address: "{{ kubeforge_metrics_address }}"
 metrics_relay_files: "{{ kubeforge_own_files }}"
-metrics_relay_state: "{{ 'present' if kubeforge_is_monitored else 'absent' }}"
 metrics_relay_components: "{{ kubeforge_relayed_metrics | default([]) }}"
 metrics_relay_log_verbosity: "{{ kubeforge_log_verbosity }}"
 metrics_relay_extra_flags: "{{ kubeforge_flags['metrics-relay'] | default({}) }}"
 
 log_shipper_files: "{{ kubeforge_own_files }}"
 log_shipper_node_name: "{{ kubeforge_node_name }}"
-log_shipper_state: "{{ 'present' if kubeforge_logs is defined else 'absent' }}"
 log_shipper_store: "{{ kubeforge_logs.store | default({}) }}"
 log_shipper_audit_dir: "{{ '/var/log/kube-apiserver' if kubeforge_logs.audit | default(false) and kubeforge_is_control_plane else '' }}"
 log_shipper_units: >-

@@ -18,6 +18,7 @@ from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
 from kubeforge.config import dns, node_storage
 from kubeforge.inventory import hybrid, model
+from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
 from kubeforge.stages.pki import apiserver_sans
@@ -26,15 +27,7 @@ MANAGED_BY_LABEL = ("app.kubernetes.io/managed-by", "kubeforge")
 MANAGED_BY = dict([MANAGED_BY_LABEL])
 """The label on every object that KubeForge manages."""
 ADDON_LABEL = "kubeforge.io/addon"
-_ADDONS = {
-    "40-dns.yaml.j2": "cluster-dns",
-    "41-coredns.yaml.j2": "cluster-dns",
-    "64-group-snapshots.yaml.j2": "node-storage",
-    "64-snapshots.yaml.j2": "node-storage",
-    "65-node-storage.yaml.j2": "node-storage",
-    "70-csi.yaml.j2": "csi-driver",
-    "70-metrics.yaml.j2": "metrics-server",
-}
+_ADDONS = {template: feature.name for feature in features.FEATURES for template in feature.templates}
 """The add-on name of each template that forms a built-in add-on."""
 _RBAC = "rbac.authorization.k8s.io/v1"
 _DEFAULT_CLASS = (

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kubeforge.config import monitoring, network_plugins, node_storage
+from kubeforge.config import monitoring
 from kubeforge.inventory import model
+from kubeforge.inventory.features import table as features
 
 
 class Target(NamedTuple):
@@ -18,18 +19,12 @@ class Target(NamedTuple):
 
 def all_scrape_targets(inventory: model.Inventory) -> list[Target]:
     """Return every job. Those that the cluster does not run have no machines."""
-    settings, nodes, control_plane = inventory.settings, inventory.cluster, inventory.control_plane
     machines = {
-        **dict.fromkeys(("kube-controller-manager", "kube-scheduler"), control_plane),
-        **dict.fromkeys(("metrics-relay", *network_plugins.systemd_units(settings)), nodes),
-        **dict.fromkeys(("gateway", "gateway-haproxy"), nodes if settings.gateway.enabled else ()),
-        "cloud-controller-manager": control_plane if inventory.cloud_provider else (),
-        "metrics-server": control_plane if settings.metrics_server else (),
-        "cluster-dns": control_plane if settings.dns.provider == "kubeforge" else (),
-        "kube-etcd": tuple(machine for machine in inventory.etcd if machine in nodes),
-        "node-storage": nodes if node_storage.is_enabled(settings.node_storage, settings.provider) else (),
-        "log-shipper": nodes if settings.logs.store else (),
+        unit: tuple(machine for machine in inventory.cluster if feature.runs(inventory, machine))
+        for feature in features.FEATURES
+        for unit in feature.units
     }
+    machines |= {"kube-etcd": machines["etcd"], "metrics-relay": inventory.cluster}
     ports = monitoring.DIRECT_PORTS | dict.fromkeys(monitoring.RELAYED_PORTS, monitoring.RELAY_PORT)
     return [Target(job, port, machines.get(job, ())) for job, port in ports.items()]
 

@@ -51,7 +51,7 @@ def backups_lack_encryption_keys(settings: schema.ClusterSettings, state: states
 
 
 def backup_variables(
-    settings: schema.ClusterSettings, state: states.ClusterState, *, had: bool
+    settings: schema.ClusterSettings, state: states.ClusterState, *, had: bool = False
 ) -> dict[str, Any]:
     """Return the backup variables. Without a schedule, they only disable one that the cluster `had`."""
     backup = settings.backup

@@ -1,4 +1,4 @@
-"""Decides which ports each machine opens in its host firewall. docs/ports.md lists them for users.
+"""Turns the features' traffic into each machine's firewall rules. docs/ports.md lists them for users.
 
 `roles/base/files/firewall.py` applies the rules.
 """
@@ -13,16 +13,14 @@ from typing import Any
 import msgspec
 
 from kubeforge import resources
-from kubeforge.config import bgp, gateway, monitoring, network_plugins, schema
 from kubeforge.inventory import clouds, connection, members, model
+from kubeforge.inventory.features import table as features
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
 CONFIGURATION_PATH = "/etc/kubeforge/firewall.json"
 PROGRAM_PATH = "/etc/kubeforge/firewall.py"
 _NO_PYTHON = "its own firewall rules were not checked, because it has no Python yet"
-_FROM_MACHINES, _FROM_MACHINES_AND_PODS = ("machines",), ("machines", "pods")
-_ENCRYPTION_PORTS = {"none": (), "wireguard": ("udp 51820",), "ipsec": ("udp 500", "udp 4500", "50")}
 _PROTOCOL_NAMES = {"4": "IP-in-IP", "50": "ESP", "112": "VRRP", "icmp": "ICMP", "all": "all traffic"}
 _SOURCE_NAMES = {
     "machines": "the cluster's machines",
@@ -51,91 +49,24 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return f"allow {traffic_text}{destination} from {sources} ({self.purpose})"
 
 
-def _allow_rules(
-    purpose: str, sources: tuple[str, ...], *traffic: str, public: bool = False
-) -> Iterator[Rule]:
-    for protocol, _, ports in (text.partition(" ") for text in traffic):
-        yield Rule(purpose=purpose, protocol=protocol, ports=ports, sources=sources, public=public)
-
-
 def is_firewall_managed(inventory: model.Inventory, state: states.ClusterState) -> bool:
     """Return whether KubeForge may change host firewalls. An open adoption never does."""
     return inventory.settings.manage_firewall and not state.adoption_file.exists()
 
 
 def machine_firewall_rules(inventory: model.Inventory, machine: model.Machine) -> Iterator[Rule]:
-    """Yield a machine's rules. Tunnels come first, because each of their packets passes the list."""
-    settings = inventory.settings
-    if machine in inventory.cluster:
-        yield from _pod_network_rules(settings, machine)
-        yield from _node_rules(inventory)
-    if machine in inventory.control_plane:
-        is_api_address = not inventory.load_balancer
-        yield from _allow_rules(
-            "API server", _FROM_MACHINES_AND_PODS, f"tcp {_api_server_port(settings)}", public=is_api_address
-        )
-        if settings.dns.provider == "kubeforge":
-            yield from _allow_rules("cluster DNS", _FROM_MACHINES_AND_PODS, "udp 53", "tcp 53")
-        if settings.metrics_server:
-            yield from _allow_rules("metrics API", _FROM_MACHINES_AND_PODS, "tcp 4443")
-        if settings.monitoring.enabled:
-            yield from _allow_rules("metrics of the controllers", _FROM_MACHINES_AND_PODS, "tcp 10257-10259")
-    if machine in inventory.etcd:
-        yield from _allow_rules("etcd", ("control",), "tcp 2379-2380")
-    if machine in inventory.load_balancer:
-        yield from _allow_rules(
-            "API address", _FROM_MACHINES_AND_PODS, f"tcp {settings.api.port}", public=True
-        )
-        if settings.api.vip:
-            yield from _allow_rules("api.vip", _FROM_MACHINES, "112")
-
-
-def _api_server_port(settings: schema.ClusterSettings) -> str:
-    return settings.component_flags.get("kube-apiserver", {}).get("secure-port", "6443")
-
-
-def _pod_network_rules(settings: schema.ClusterSettings, machine: model.Machine) -> Iterator[Rule]:
-    network = settings.network
-    purpose = (
-        f"network.plugin {network.plugin}" if network_plugins.is_third_party(settings) else "pod network"
-    )
-    yield from _allow_rules(purpose, _FROM_MACHINES, *network_plugins.node_traffic(settings))
-    yield from _allow_rules(purpose, _FROM_MACHINES_AND_PODS, *network_plugins.pod_traffic(settings))
-    yield from _allow_rules("network.encryption", _FROM_MACHINES, *_ENCRYPTION_PORTS[network.encryption])
-    if network.bgp.peers_for_labels(machine.labels):
-        yield from _allow_rules("network.bgp", ("routers",), f"tcp {bgp.PORT}")
-
-
-def _node_rules(inventory: model.Inventory) -> Iterator[Rule]:
-    settings = inventory.settings
-    node_ports = settings.node_port_range
-    yield from _allow_rules("kubelet", _FROM_MACHINES_AND_PODS, "tcp 10250")
-    if settings.dns.address:
-        yield from _allow_rules("dns.address", ("pods",), "udp 53", "tcp 53")
-    if settings.monitoring.enabled:
-        yield from _allow_rules(
-            "monitoring", _FROM_MACHINES_AND_PODS, "tcp 9100", f"tcp {monitoring.RELAY_PORT}"
-        )
-    if settings.metal_load_balancer.all_addresses:
-        yield from _allow_rules("metal_load_balancer", _FROM_MACHINES, "112", "icmp")
-    if clouds.is_cloud_provider(settings):
-        yield from _allow_rules(
-            "health checks of load balancers", _FROM_MACHINES, "tcp 10256", f"tcp {node_ports}"
-        )
-    if settings.kube_proxy and settings.proxy_mode == "ipvs":
-        # In this mode, the machine treats packets for Services as its own.
-        yield from _allow_rules(
-            "NodePorts", _FROM_MACHINES_AND_PODS, f"tcp {node_ports}", f"udp {node_ports}"
-        )
-        for network in str(settings.service_cidr).split(","):
-            yield Rule(
-                purpose="Services", protocol="all", sources=_FROM_MACHINES_AND_PODS, destination=network
-            )
-    if settings.gateway.enabled:
-        ports = [*map(str, gateway.PORTS), *([node_ports] if inventory.cloud_provider else [])]
-        yield from _allow_rules(
-            "gateway", _FROM_MACHINES_AND_PODS, *(f"tcp {port}" for port in ports), public=True
-        )
+    """Yield the rules for the traffic of a machine's features."""
+    for feature in features.features_on(inventory, machine):
+        for traffic in feature.traffic(inventory):
+            for protocol, _, ports in (text.partition(" ") for text in traffic.protocols):
+                yield Rule(
+                    purpose=traffic.purpose,
+                    protocol=protocol,
+                    ports=ports,
+                    sources=traffic.sources,
+                    destination=traffic.destination,
+                    public=traffic.public,
+                )
 
 
 def machine_addresses(inventory: model.Inventory, state: states.ClusterState) -> list[str]:

@@ -25,9 +25,9 @@ from kubeforge.config import (
     volume_tools,
 )
 from kubeforge.config import local_machines as sizes
-from kubeforge.config import node_storage as disks
 from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory import connection, hybrid, labels_and_taints, model, ssh_options, upstream
+from kubeforge.inventory.features import table as features
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import backups, clouds, firewall, http_proxy
@@ -38,6 +38,17 @@ from kubeforge.state import local as states
 
 NODE_ROLE_LABEL_PREFIX = "node-role.kubernetes.io/"
 """The most common prefix of labels that a kubelet may not set; see `can_kubelet_set_label`."""
+_FEATURE_GROUPS = {
+    "api_address": "keepalived",
+    "cloud_controllers": "cloud-controller-manager",
+    "backups": "backup",
+    "node_storage": "node-storage",
+    "gateways": "gateway",
+    "foreign_network": "third-party-network",
+    "log_shippers": "logs",
+    "metrics_relays": "monitoring",
+}
+"""The inventory groups of the machines that have a feature."""
 
 
 def build_ansible_inventory(
@@ -45,24 +56,13 @@ def build_ansible_inventory(
 ) -> dict[str, Any]:
     """Return the Ansible inventory as plain data; `bundle_of` has the bundle of each node by name."""
     variables = cluster_variables(inventory, state)
-    has_cloud = "kubeforge_cloud_provider" in variables or "kubeforge_cloud_leaves" in variables
-    has_gateway = "kubeforge_gateway" in variables or "kubeforge_gateway_leaves" in variables
-    has_logs = "kubeforge_logs" in variables or "kubeforge_logs_leave" in variables
     groups = {
         "etcd": inventory.etcd,
         "control_plane": inventory.control_plane,
         "workers": inventory.workers,
         "load_balancer": inventory.load_balancer,
         "cluster": inventory.cluster,
-        "api_address": inventory.load_balancer if inventory.settings.api.vip else (),
-        "cloud_controllers": inventory.control_plane if has_cloud else (),
-        "backups": inventory.control_plane if "kubeforge_backup" in variables else (),
-        "node_storage": inventory.cluster if "kubeforge_node_storage" in variables else (),
-        "gateways": inventory.cluster if has_gateway else (),
-        "foreign_network": inventory.cluster if network_plugins.is_third_party(inventory.settings) else (),
-        "without_kube_proxy": () if inventory.settings.kube_proxy else inventory.cluster,
-        "log_shippers": inventory.cluster if has_logs else (),
-        "metrics_relays": inventory.cluster if "kubeforge_relayed_metrics" in variables else (),
+        **{group: features.machines_with(inventory, name) for group, name in _FEATURE_GROUPS.items()},
         "upstream": tuple(
             machine for machine in inventory.cluster if upstream.upstream_components(inventory, machine)
         ),
@@ -167,7 +167,9 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_proxy_config": settings.proxy_config,
         "kubeforge_adopted_files": [f"pki/{name}" for name in state.adopted_files()],
         **network_plugins.ansible_variables(settings),
-        "kubeforge_metrics_server": settings.metrics_server,
+        "kubeforge_feature_table": _feature_table(),
+        # An adoption can be undone, so its machines begin to record their files once it is finished.
+        "kubeforge_keeps_records": not state.adoption_file.exists(),
         **gateway_variables(inventory, state),
         "kubeforge_encryption_at_rest": state.encryption_config_file.exists(),
         "kubeforge_hardened": hardening.effective_hardening_level(settings, state) != "none",
@@ -176,21 +178,34 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_legacy_container_hash": not (
             settings.upstream.version or identity.has_upstream_container_hashes(state)
         ),
-        **_node_storage_variables(settings, state),
+        "kubeforge_node_storage_path": settings.node_storage.path,
         **_log_shipping_variables(settings, state),
-        **_monitoring_variables(settings, state),
+        **_monitoring_variables(settings),
         **volume_tools.ansible_variables(settings.volume_tools),
         **cloud_variables(inventory, state),
-        **backups.backup_variables(settings, state, had=_was_in_last_inventory(state, "kubeforge_backup:")),
+        **backups.backup_variables(settings, state),
         **_scheduler_variables(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},
     }
 
 
+def _feature_table() -> dict[str, Any]:
+    """Return what the playbooks need to know to remove each feature."""
+    table = {
+        feature.name: {
+            "role": feature.role,
+            "units": (*feature.units, *feature.other_units),
+            "removable": feature.removable,
+            **msgspec.to_builtins(feature.cleanup),
+        }
+        for feature in features.FEATURES
+    }
+    return dict(msgspec.json.decode(msgspec.json.encode(table)))
+
+
 def _dns_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
     dns = settings.dns
     result = {
-        "kubeforge_dns_provider": dns.provider if dns.provider != "kubeforge" else "",
         "kubeforge_pod_name_server": str(dns.address or ""),
         "kubeforge_dns_upstream_servers": list(dns.upstream_servers),
         "kubeforge_dns_stub_domains": [
@@ -226,40 +241,20 @@ def _runtime_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
     return result
 
 
-def _node_storage_variables(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Return the variables that enable node-storage, or remove it from a cluster that had it."""
-    name = "kubeforge_node_storage"
-    is_enabled = disks.is_enabled(settings.node_storage, settings.provider)
-    if not is_enabled and not _was_in_last_inventory(state, f"{name}:"):
-        return {}
-    return {name: is_enabled, f"{name}_path": settings.node_storage.path}
-
-
-def _monitoring_variables(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Return the relayed metrics. An empty list removes metrics-relay from a cluster that had it."""
-    name = "kubeforge_relayed_metrics"
-    if settings.monitoring.enabled:
-        return {name: [f"{job}={port}" for job, port in monitoring.RELAYED_PORTS.items()]}
-    return {name: []} if _was_in_last_inventory(state, f"{name}:") else {}
+def _monitoring_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
+    jobs = [f"{job}={port}" for job, port in monitoring.RELAYED_PORTS.items()]
+    return {"kubeforge_relayed_metrics": jobs} if settings.monitoring.enabled else {}
 
 
 def _log_shipping_variables(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Return the variables that enable log shipping, or remove it from a cluster that had it."""
-    if settings.logs.store:
-        return {"kubeforge_logs": logs.ansible_variables(settings.logs)}
-    return (
-        {"kubeforge_logs_leave": True}
-        if _was_in_last_inventory(state, "kubeforge_logs:", "kubeforge_logs_leave:")
-        else {}
-    )
+    return {"kubeforge_logs": logs.ansible_variables(settings.logs)} if settings.logs.store else {}
 
 
 def gateway_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
-    """Return the variables that enable the gateway, or remove it from a cluster that had it."""
+    """Return the gateway's variables, if it is enabled."""
     settings = inventory.settings.gateway
     if not settings.enabled:
-        was_enabled = _was_in_last_inventory(state, "kubeforge_gateway:", "kubeforge_gateway_leaves:")
-        return {"kubeforge_gateway_leaves": True} if was_enabled else {}
+        return {}
     return {
         "kubeforge_gateway": {
             "mode": "load-balancer" if inventory.cloud_provider else "nodes",
@@ -272,10 +267,9 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
 
 
 def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
-    """Return the variables that enable the cloud-controller-manager, or remove an existing one."""
+    """Return the cloud-controller-manager's variables, if the cluster has one."""
     if not inventory.cloud_provider:
-        was_enabled = _was_in_last_inventory(state, "kubeforge_cloud_provider:", "kubeforge_cloud_leaves:")
-        return {"kubeforge_cloud_leaves": True} if was_enabled else {}
+        return {}
     outputs = inventory_clouds.read_outputs(state) if inventory.cloud_provider != "metal" else None
     result: dict[str, Any] = {
         "kubeforge_cloud_provider": inventory.cloud_provider,
@@ -287,15 +281,6 @@ def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> d
         result["kubeforge_load_balancer_interface"] = settings.interface
         result["kubeforge_load_balancer_router_ids"] = settings.router_ids
     return result
-
-
-def _was_in_last_inventory(state: states.ClusterState, *keys: str) -> bool:
-    """Return whether the last run's generated inventory has one of these variables."""
-    try:
-        text = (state.ansible_dir / "inventory.yml").read_text()
-    except FileNotFoundError:
-        return False
-    return any(line.strip().startswith(keys) for line in text.splitlines())
 
 
 def host_variables(
@@ -329,6 +314,8 @@ def host_variables(
             else {}
         ),
         "kubeforge_node_name": machine.name,
+        "kubeforge_features": [feature.name for feature in features.features_on(inventory, machine)],
+        "kubeforge_units": features.units_on(inventory, machine),
         "kubeforge_firewall_rules": json.loads(
             msgspec.json.encode(list(firewall.machine_firewall_rules(inventory, machine)))
         ),

@@ -6,6 +6,7 @@ base_sysctls:
   net.ipv4.ip_forward: 1
   net.bridge.bridge-nf-call-iptables: 1
   net.bridge.bridge-nf-call-ip6tables: 1
+base_service_sysctls: []
 base_own_kernel_sysctls: {}
 base_sysctl_minimums:
   fs.inotify.max_user_instances: 1024

@@ -29,6 +29,11 @@ argument_specs:
           net.ipv4.ip_forward: 1
           net.bridge.bridge-nf-call-iptables: 1
           net.bridge.bridge-nf-call-ip6tables: 1
+      base_service_sysctls:
+        type: list
+        elements: str
+        default: []
+        description: The sysctls that the machine's services turn on, and that are turned off again when they are removed.
       base_own_kernel_sysctls:
         type: dict
         default: {}

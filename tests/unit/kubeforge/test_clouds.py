@@ -379,7 +379,6 @@ def test_ansible_inventory_has_cloud_groups_ssh_zones_and_provider_ids(tmp_path:
         "backups": [],
         "gateways": [],
         "foreign_network": [],
-        "without_kube_proxy": [],
         "log_shippers": [],
         "metrics_relays": [],
         "upstream": [],

@@ -48,7 +48,6 @@ def test_ansible_gets_groups_addresses_and_each_nodes_bundle(tmp_path: Path) -> 
         "workers": ["w1", "w2"],
         "gateways": ["cp1", "cp2", "cp3", "w1", "w2"],
         "foreign_network": [],
-        "without_kube_proxy": [],
         "log_shippers": [],
         "metrics_relays": [],
         "upstream": [],

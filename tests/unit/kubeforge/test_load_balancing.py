@@ -120,14 +120,12 @@ def test_no_cloud_controller_manager_without_load_balancer_addresses(tmp_path: P
     assert not any("cloud" in name for name in names)
 
 
-def test_removing_load_balancer_addresses_uninstalls_cloud_controller_manager(tmp_path: Path) -> None:
+def test_variables_do_not_depend_on_earlier_load_balancer_addresses(tmp_path: Path) -> None:
     state = states.ClusterState(tmp_path / "state")
     state.create_directory()
+    first = converge.write_ansible_inventory(inventory(tmp_path, "{}"), state, {})
     converge.write_ansible_inventory(inventory(tmp_path, "{addresses: [192.0.2.64]}"), state, {})
-    for _ in range(2):
-        loaded = inventory(tmp_path, "{}")
-        assert variables.cloud_variables(loaded, state) == {"kubeforge_cloud_leaves": True}
-        converge.write_ansible_inventory(loaded, state, {})
+    assert converge.write_ansible_inventory(inventory(tmp_path, "{}"), state, {}) == first
 
 
 def test_load_balancer_addresses_enable_cloud_controller_manager(tmp_path: Path) -> None:

@@ -43,9 +43,15 @@ class ActionModule(RolloutAction):
         self._source_digests: dict[str, str] = {}
         entries = [single_entry for entry in arguments["files"] for single_entry in expand_file_names(entry)]
         files = [self._resolve_entry(entry, variables) for entry in entries]
-        result = self.remote(arguments | {"files": files}, variables)
+        result = self.remote(arguments | {"files": files, "owner": self._owner(variables)}, variables)
         old_contents = result.pop("before", {})
         return result | {"diff": self._build_diff(files, old_contents, result)}
+
+    def _owner(self, variables: dict[str, Any]) -> list[str]:
+        """Return the role and task for the machine's record, which only a playbook that prunes keeps."""
+        if not self._task._role or not variables.get("kubeforge_keeps_records"):
+            return []
+        return [self._task._role.get_name(), self._task.name]
 
     def _resolve_entry(self, entry: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         unknown_keys = set(entry) - KEYS

@@ -16,5 +16,6 @@ class ActionModule(RemoteAction):
         "sysctls": {"type": "dict", "default": {}},
         "own_kernel_sysctls": {"type": "dict", "default": {}},
         "minimums": {"type": "dict", "default": {}},
+        "set_by_services": {"type": "list", "elements": "str", "default": []},
         "needs": {"type": "list", "elements": "str", "default": []},
     }

@@ -19,6 +19,9 @@ class ActionModule(RemoteAction):
             "cleanups",
             "links",
             "tables",
+            "chains",
+            "pod_cidrs",
+            "wanted",
             "paths",
             "written",
             "users",
@@ -26,6 +29,7 @@ class ActionModule(RemoteAction):
         )
     } | {
         "group": {"type": "str", "required": True},
+        "features": {"type": "dict", "default": {}},
         "linked": {"type": "dict", "default": {}},
         "services": {"type": "dict", "default": {}},
         "container_runtime_endpoint": {"type": "str", "default": ""},

@@ -26,6 +26,11 @@ options:
     description: The sysctls to raise to a minimum.
     type: dict
     default: {}
+  set_by_services:
+    description: The sysctls that a service turns on. A reset turns off those that are off now.
+    type: list
+    elements: str
+    default: []
   needs:
     description: The paths that must exist after the modules are loaded, even in a container.
     type: list

@@ -44,6 +44,27 @@ options:
     type: list
     elements: str
     default: []
+  chains:
+    description: The prefixes of the iptables chains and IP sets to delete.
+    type: list
+    elements: str
+    default: []
+  pod_cidrs:
+    description: The networks within which routes are deleted.
+    type: list
+    elements: str
+    default: []
+  features:
+    description: >-
+      All features, as for M(kubeforge.machine.prune). Those that the machine has, or that are in O(wanted),
+      add their cleanup to the other options.
+    type: dict
+    default: {}
+  wanted:
+    description: The features that the inventory gives the machine.
+    type: list
+    elements: str
+    default: []
   paths:
     description: Glob patterns of the files and directories to remove. A mount point is emptied.
     type: list

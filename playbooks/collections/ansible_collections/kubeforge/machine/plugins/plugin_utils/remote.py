@@ -74,9 +74,11 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         self._is_recorded = True
         machine_facts = result.get("ansible_facts", {}).get("kubeforge_machine", {})
         # The roles raise the inotify limits themselves.
-        observed_values = result.get("versions") or {
-            key: machine_facts[key] for key in machine_facts if key != "inotify_limits"
-        }
+        observed_values = (
+            result.get("observed")
+            or result.get("versions")
+            or {key: machine_facts[key] for key in machine_facts if key != "inotify_limits"}
+        )
         # These two describe this run, and not the machine's desired state.
         stable_params = params | {key: None for key in ("rollout", "changed") if key in params}
         task_call = {

@@ -37,7 +37,11 @@ def _describe_drift(task_call: dict[str, Any]) -> str:
         log = undo.read()
         return "a rollout was interrupted" if not log["healthy"] and (log["files"] or log["units"]) else ""
     result = sys.modules[f"{__name__.rpartition('.')[0]}.{program}"].run(params, True)
-    observed_values = result.get("versions") or result.get("ansible_facts", {}).get("kubeforge_machine", {})
+    observed_values = (
+        result.get("observed")
+        or result.get("versions")
+        or result.get("ansible_facts", {}).get("kubeforge_machine", {})
+    )
     if result["changed"] or any(
         observed_values.get(key) != value for key, value in task_call["observed"].items()
     ):

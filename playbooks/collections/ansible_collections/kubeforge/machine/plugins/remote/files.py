@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import grp
 import os
 import pwd
 import re
 import shutil
 import stat
+from collections.abc import Iterator
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
@@ -16,6 +18,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     health,
     kubelet_state,
     managed_files,
+    role_records,
     undo,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
@@ -112,6 +115,24 @@ class Changes:
                 undo.record_file(path, None)
             os.unlink(path)
 
+    def give_back(self, path: str) -> None:
+        """Remove a file of ours, or restore the one that it replaced."""
+        backup = f"{managed_files.ROOT}/originals{path}"
+        if not os.path.isfile(backup):
+            if not os.path.isdir(path):
+                self.remove(path)
+            return
+        content, info = undo.read_file_if_exists(backup), os.stat(backup)
+        if content is None or content == undo.read_file_if_exists(path):
+            return
+        self.attributes.append(f"{path}: restored")
+        if not self.check:
+            if self.undoable:
+                undo.record_file(path, content)
+            atomic_write.write(
+                path, content, mode=stat.S_IMODE(info.st_mode), owner=(info.st_uid, info.st_gid)
+            )
+
     # Names from earlier releases.
     attribute = ensure_attributes
     directory = ensure_directory
@@ -135,7 +156,14 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         with undo.rollout_lock():
             kubelet_state.record(state_files)
             return apply_file_changes(params, Changes(check=False, undoable=True))
-    if apply_file_changes(params, Changes(check=True))["changed"] and health.is_working(units[0], rollout):
+    unit_texts = [
+        base64.b64decode(item["content"]) for item in params["files"] if UNIT_FILE.search(item["dest"])
+    ]
+    if (
+        apply_file_changes(params, Changes(check=True))["changed"]
+        and not health.must_change_on_all_nodes(units[0], unit_texts[0])
+        and health.is_working(units[0], rollout)
+    ):
         return {"changed": False, "written": [], "attributes": [], "held": units[0], "drain": needs_drain}
     kubelet_state.remove(state_files)  # the kubelet is down, so it cannot drain its node
     return apply_file_changes(params, Changes(check=False))
@@ -143,6 +171,55 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 
 def apply_file_changes(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
     """Remove, create directories, write files, tidy up, in this order."""
+    check = changes.check
+    desired_paths = {entry["dest"] for entry in params["files"]}
+    with _recorded(params, desired_paths, changes) as unwanted_paths:
+        for path in unwanted_paths:
+            changes.give_back(path)
+        _write_files(params, changes)
+    for path in managed_files.find_managed_files(params["tidy"]):
+        if path not in desired_paths and not (check and path in unwanted_paths):
+            changes.remove(path)
+    return {
+        "changed": bool(changes.written or changes.attributes),
+        "written": changes.written,
+        "attributes": changes.attributes,
+        "before": changes.before,
+    }
+
+
+@contextlib.contextmanager
+def _recorded(params: dict[str, Any], desired_paths: set[str], changes: Changes) -> Iterator[list[str]]:
+    """Record a task's files, and yield those that it wrote earlier and that no task wants now."""
+    if not params.get("owner"):
+        yield []
+        return
+    (role, task), records = params["owner"], role_records.read()
+    earlier_paths, other_tasks = role_records.split_by_task(records, role, task, desired_paths)
+    shared_paths = role_records.all_paths((records | {role: other_tasks}).values())
+    if not changes.check:
+        directories = [entry["path"] for entry in params["directories"]]
+        role_records.record_directories(role, directories, [os.path.dirname(path) for path in desired_paths])
+        role_records.write(
+            role, other_tasks | {task: [*earlier_paths, *desired_paths]}, undoable=changes.undoable
+        )
+    # A unit that is no longer wanted keeps its file until `prune` has stopped it.
+    yield sorted(
+        path
+        for path in earlier_paths - desired_paths - shared_paths - set(params["absent"])
+        if not UNIT_FILE.search(path) or _has_unit(path, desired_paths)
+    )
+    if not changes.check:
+        role_records.write(role, other_tasks | {task: [*desired_paths]}, undoable=changes.undoable)
+
+
+def _has_unit(path: str, paths: set[str]) -> bool:
+    """Return whether the unit to which a file belongs is still configured by one of `paths`."""
+    unit, *units = (match[1] for item in (path, *paths) if (match := UNIT_FILE.search(item)))
+    return unit in units
+
+
+def _write_files(params: dict[str, Any], changes: Changes) -> None:
     check = changes.check
     for path in params["absent"]:
         changes.remove(path)
@@ -158,16 +235,6 @@ def apply_file_changes(params: dict[str, Any], changes: Changes) -> dict[str, An
             if existing_content != content:
                 managed_files.back_up_original_file(entry["dest"], existing_content)
         changes.ensure_file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
-    desired_paths = {entry["dest"] for entry in params["files"]}
-    for path in managed_files.find_managed_files(params["tidy"]):
-        if path not in desired_paths:
-            changes.remove(path)
-    return {
-        "changed": bool(changes.written or changes.attributes),
-        "written": changes.written,
-        "attributes": changes.attributes,
-        "before": changes.before,
-    }
 
 
 # Names from earlier releases.

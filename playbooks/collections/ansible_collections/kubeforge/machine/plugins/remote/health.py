@@ -26,6 +26,8 @@ THIRD_PARTY = "/opt/kubeforge/software/"
 CLIENT = "/etc/kubernetes/pki/apiserver-kubelet-client"
 PROBED = ("etcd", "kube-apiserver")
 """Services that can be active without doing their job."""
+SHARED_FLAGS = {"kube-network": ("mode", "vxlan-port")}
+"""The flags on which all nodes have to agree. In waves, their change would split the pod network."""
 POLL = 0.25
 ELECTION = 8.0
 """Seconds that a working service may fail its probe, as during an etcd leader election."""
@@ -178,6 +180,17 @@ def is_working(name: str, rollout: dict[str, Any]) -> bool:
             return False
         time.sleep(POLL)
     return True
+
+
+def must_change_on_all_nodes(name: str, unit_text: bytes | None) -> bool:
+    """Return whether the running service and one with this unit file could not talk to each other."""
+    pid = systemd.show(name).get("MainPID", "0") if name in SHARED_FLAGS and unit_text else "0"
+    if not (arguments := undo.read_file_if_exists(f"/proc/{pid}/cmdline")) or not unit_text:
+        return False
+    running = command.Command(arguments.decode(errors="replace").split("\0"), "", {})
+    return any(
+        running.flag(flag) != command.parse(unit_text.decode()).flag(flag) for flag in SHARED_FLAGS[name]
+    )
 
 
 def is_serving(name: str, rollout: dict[str, Any]) -> bool:

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 ORIGINALS = "/var/lib/kubeforge/sysctls"
@@ -59,14 +60,23 @@ def write_sysctl(name: str, value: str, *, optional: bool) -> str:
     return ""
 
 
-def write_and_record_sysctl(name: str, value: str, *, optional: bool) -> str:
-    """Like `write_sysctl`, and remember the setting's original value for `restore_sysctls`."""
+def record_sysctl(name: str) -> None:
+    """Remember the setting's original value for `restore_sysctls`."""
     if name not in original_sysctls() and (original_value := read_sysctl(name)) is not None:
         os.makedirs(os.path.dirname(ORIGINALS), mode=0o755, exist_ok=True)
         with open(ORIGINALS, "a") as file:
             file.write(f"{name} {original_value}\n")
             file.flush()
             os.fsync(file.fileno())
+
+
+def forget_sysctl(name: str) -> None:
+    lines = [f"{other} {value}\n" for other, value in original_sysctls().items() if other != name]
+    atomic_write.write(ORIGINALS, "".join(lines).encode(), mode=0o644)
+
+
+def write_and_record_sysctl(name: str, value: str, *, optional: bool) -> str:
+    record_sysctl(name)
     return write_sysctl(name, value, optional=optional)
 
 
@@ -94,6 +104,10 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if not check:
         for name in missing_modules:
             load_module(name, container=container)
+        # Any other value may be from a service of an earlier release, which kept no record.
+        for name in params.get("set_by_services", ()):
+            if read_sysctl(name) == "0":
+                record_sysctl(name)
     for path in params["needs"]:
         if not os.path.exists(path) and not check:
             remedy = "; this machine is a container, so load the module on its host" if container else ""

@@ -55,10 +55,15 @@ def is_configured(name: str, top: str = "") -> bool:
 
 
 def record_preexisting_service(name: str, root: str = ROOT) -> None:
-    """Record that a service was running, or had data, before KubeForge first configured it."""
+    """Record that a service was enabled, was running, or had data, before KubeForge first configured it."""
     if is_configured(name) or name in preexisting_running_services(root) | preexisting_stopped_services(root):
         return
-    if systemd.show(name).get("ActiveState") in systemd.RUNNING:
+    properties = systemd.show(name)
+    if properties.get("UnitFileState") == "enabled" and name not in _read_service_names(
+        f"{root}/enabled-services"
+    ):
+        _append_service_name(f"{root}/enabled-services", name)
+    if properties.get("ActiveState") in systemd.RUNNING:
         _append_service_name(f"{root}/services", name)
     elif set(glob.glob(f"/var/lib/{name}/*")) - {f"/var/lib/{name}/lost+found"}:
         _append_service_name(f"{root}/stopped-services", name)
@@ -87,6 +92,16 @@ def preexisting_running_services(root: str = ROOT) -> set[str]:
 def preexisting_stopped_services(root: str = ROOT) -> set[str]:
     """Return the services that did not run before, but had data."""
     return _read_service_names(f"{root}/stopped-services")
+
+
+def disable_unit(name: str, root: str = ROOT) -> None:
+    """Keep a unit from starting at boot, unless it did so before KubeForge.
+
+    `systemctl disable` would also remove a package's aliases and change its init scripts.
+    """
+    if name not in _read_service_names(f"{root}/enabled-services"):
+        for link in glob.glob(f"{systemd.LINKS}/{name if '.' in name else f'{name}.service'}"):
+            os.unlink(link)
 
 
 # Names from earlier releases.

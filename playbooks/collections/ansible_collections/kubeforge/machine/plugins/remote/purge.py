@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Collection
+
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write
 
 RECORD = "/var/lib/kubeforge/packages"
 SERVICES = {
@@ -36,6 +39,13 @@ def recorded(path: str = RECORD) -> list[str]:
             return sorted(set(file.read().split()))
     except FileNotFoundError:
         return []
+
+
+def forget(names: Collection[str]) -> None:
+    """Drop packages from the record."""
+    atomic_write.write(
+        RECORD, "".join(f"{name}\n" for name in recorded() if name not in names).encode(), mode=0o644
+    )
 
 
 def _run(*command: str) -> str:

@@ -15,8 +15,10 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     cni_plugins,
     kernel,
     managed_files,
+    network_cleanup,
     purge,
     releases,
+    role_records,
     safe_remove,
     systemd,
 )
@@ -198,6 +200,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 
     Services and files that were there before, and packages that others need, stay or come back as they were.
     """
+    params = _with_features(params)
     if not check:
         finish_interrupted_transaction()
     packages, services = purge.recorded(), list(params["services"])
@@ -221,6 +224,32 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         _restore_machine(params, owners)
         remove_paths([path for path in _paths_to_remove(params, owners) if _holds_identity(path)])
     return _build_reset_result(changes)
+
+
+def _with_features(params: dict[str, Any]) -> dict[str, Any]:
+    """Add the cleanup of the features that the inventory or the machine's own unit files name."""
+    params = {key: list(value) if isinstance(value, list) else value for key, value in params.items()}
+    for name, feature in params.get("features", {}).items():
+        # `_restore_machine` deletes only users that KubeForge created.
+        params["users"] += filter(None, [feature.get("user")])
+        if feature.get("sysctls"):
+            # Its chains make its sysctls safe, so they stay unless those can be restored.
+            if names := kernel.original_sysctls().keys() & set(feature["sysctls"]):
+                params["sysctls"] = [*params.get("sysctls", ()), *names]
+                params["chains"] += feature.get("chains", ())
+        elif name in params["wanted"] or any(map(managed_files.is_configured, feature["units"])):
+            params["units"] = [*reversed(feature["units"]), *params["units"]]
+            for key in ("links", "tables", "chains", "paths"):
+                params[key] += feature.get(key, ())
+            params["mounts"] += [f"{path}/" for path in feature.get("paths", ()) if path.startswith("/run/")]
+        elif feature["removable"]:
+            params["links"] += feature.get("links", ())
+    # The files of these services are in `services`, or have an original that comes back.
+    records = role_records.read()
+    params["recorded"] = role_records.all_paths(
+        records[role] for role in records.keys() - params["services"].keys()
+    )
+    return params
 
 
 def _holds_identity(path: str) -> bool:
@@ -250,7 +279,7 @@ def _units_to_stop(params: dict[str, Any], owners: Ownership) -> list[str]:
 
 def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
     """Return the paths to remove. Data comes first, so that the units still prove it ours after a crash."""
-    shared_paths = {f"/var/lib/{name}" for name in owners.shared}
+    shared_paths = {f"/var/lib/{name}" for name in owners.shared | owners.foreign}
     owned_paths = [
         path for name, paths in params["services"].items() if name not in owners.foreign for path in paths
     ]
@@ -263,6 +292,7 @@ def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
         else:
             to_remove.append(path)
     to_remove += managed_files.find_managed_files(params["written"])
+    to_remove += sorted(filter(os.path.isfile, params.get("recorded", ())))
     return [
         path
         for path in dict.fromkeys(to_remove)
@@ -317,8 +347,10 @@ def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:
 
 
 def _stop_units(units: list[str]) -> None:
+    for name in units:
+        managed_files.disable_unit(name)
     if units:
-        systemd.systemctl("disable", "--now", *units, timeout=180)
+        systemd.systemctl("stop", *units, timeout=180)
 
 
 def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
@@ -332,6 +364,10 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
         succeeds("ip", "link", "delete", name)
     for table in params["tables"]:
         succeeds("nft", "delete", "table", *table.split())
+    for name in params.get("sysctls", ()):
+        kernel.write_sysctl(name, kernel.original_sysctls()[name], optional=False)
+    network_cleanup.remove_chains(params.get("chains", ()))
+    network_cleanup.remove_pod_routes(params.get("pod_cidrs", ()))
     paths = [path for path in _paths_to_remove(params, owners) if not _holds_identity(path)]
     remove_paths([*paths, *cni_plugins.installed_plugin_paths()])
     for pattern in params["unused_directories"]:
@@ -347,6 +383,8 @@ def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
         if user.pw_name in params["users"] and user.pw_dir == "/nonexistent":
             succeeds("userdel", user.pw_name)
     succeeds("groupdel", params["group"])
+    for directory in role_records.unused_directories(()):
+        os.rmdir(directory)
     keeps_runtime = bool(params["container_runtime_endpoint"]) or "containerd" in owners.running
     kernel.restore_sysctls(keep_network=keeps_runtime)
     # The directory for volumes inside it may be a disk of its own, which is empty by now.

@@ -10,6 +10,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     health,
     ready,
     releases,
+    role_records,
     runtime,
     systemd,
     unit,
@@ -138,6 +139,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             f"the data has moved to etcd since release {name}, which would use its outdated SQLite data"
         )
     if not check:
+        role_records.forget_files()
         _, newer_files = restore_saved_files(release_dir)
         remove_newer_release_files(newer_files)
         if os.path.islink(f"{release_dir}/venv"):

@@ -16,6 +16,7 @@ PROPERTIES = (
     "StateChangeTimestampMonotonic",
     "FragmentPath",
     "DropInPaths",
+    "MainPID",
     "NRestarts",
     "Job",
 )

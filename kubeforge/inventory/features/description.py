@@ -1,0 +1,74 @@
+"""The types that describe a feature."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from kubeforge.inventory import model
+
+MACHINES, MACHINES_AND_PODS = ("machines",), ("machines", "pods")
+
+
+class Traffic(msgspec.Struct, frozen=True):
+    """What a machine has to accept, as protocols with ports, such as `tcp 53`.
+
+    `sources` are the host firewall's address groups. `public` adds all addresses.
+    """
+
+    purpose: str
+    sources: tuple[str, ...]
+    protocols: tuple[str, ...]
+    public: bool = False
+    destination: str = ""
+
+
+class Binding(msgspec.Struct, frozen=True):
+    """A port that a unit binds. An empty address means all of the machine's addresses."""
+
+    port: int
+    unit: str
+    address: str = ""
+
+
+class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What removing a feature involves, besides the files that the machine has recorded for its role.
+
+    `files` stands in for that record on machines of earlier releases. `paths` is what the feature's programs
+    create, as glob patterns. Both are removed only if a unit file of ours proves that the feature was there.
+    `command` runs once its units have stopped. `packages` bring services, and are purged if KubeForge
+    installed them and no path matches `packages_in_use`. `chains` has prefixes of iptables chains and IP
+    sets, and `tables` has nftables tables. `sysctls` are turned on by the feature's programs.
+    """
+
+    files: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    command: tuple[str, ...] = ()
+    user: str = ""
+    packages: tuple[str, ...] = ()
+    packages_in_use: tuple[str, ...] = ()
+    links: tuple[str, ...] = ()
+    tables: tuple[str, ...] = ()
+    chains: tuple[str, ...] = ()
+    sysctls: tuple[str, ...] = ()
+
+
+class Feature(msgspec.Struct, frozen=True, kw_only=True):
+    """A feature, and everything that follows from it on a machine where it `runs`.
+
+    `units` have to be running, while `other_units` are jobs or are started on demand. `templates` are its
+    files in `templates/addons`, which also name its images. `up` removes a `removable` feature from the
+    machines where it does not run. The others hold data or pods, so only `down` and `remove` do.
+    """
+
+    name: str
+    runs: Callable[[model.Inventory, model.Machine], bool]
+    role: str = ""
+    units: tuple[str, ...] = ()
+    other_units: tuple[str, ...] = ()
+    traffic: Callable[[model.Inventory], Iterable[Traffic]] = lambda inventory: ()
+    bindings: Callable[[model.Inventory, model.Machine], Iterable[Binding]] = lambda inventory, machine: ()
+    templates: tuple[str, ...] = ()
+    removable: bool = True
+    cleanup: Cleanup = Cleanup()

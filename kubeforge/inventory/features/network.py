@@ -1,0 +1,226 @@
+"""The features of the pod network, Services and ingress."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kubeforge.config import bgp, gateway, network_plugins
+from kubeforge.inventory import clouds, model
+from kubeforge.inventory.features.description import (
+    MACHINES,
+    MACHINES_AND_PODS,
+    Binding,
+    Cleanup,
+    Feature,
+    Traffic,
+)
+
+PROXY_HEALTH_PORT = 10256
+_PLUGIN_CLEANUP = {
+    "flannel": Cleanup(
+        paths=("/run/flannel", "/opt/cni/bin/flannel", "/var/lib/cni/flannel", "/var/lib/cni/*/cbr0*"),
+        tables=("ip flannel-ipv4", "ip6 flannel-ipv6"),
+        chains=("FLANNEL-",),
+    ),
+    "calico": Cleanup(
+        paths=(
+            *("/etc/cni/net.d/calico-kubeconfig", "/etc/cni/net.d/calico-tls", "/opt/cni/bin/calico"),
+            *(
+                "/opt/cni/bin/calico-ipam",
+                "/var/lib/calico",
+                "/var/log/calico",
+                "/run/calico",
+                "/run/nodeagent",
+            ),
+            "/var/lib/cni/results/k8s-pod-network-*",
+        ),
+        links=("vxlan-v6.calico", "wireguard.cali", "wg-v6.cali"),
+        tables=("ip calico", "ip6 calico"),
+        chains=("cali-", "cali40", "cali60"),
+    ),
+    "cilium": Cleanup(
+        paths=(
+            "/opt/cni/bin/cilium-cni",
+            "/run/cilium",
+            "/sys/fs/bpf/cilium",
+            "/var/lib/cni/results/cilium-*",
+        ),
+        links=("cilium_geneve", "cilium_wg0"),
+        chains=("CILIUM_", "OLD_CILIUM_", "cilium_"),
+    ),
+}
+
+
+def _is_third_party(inventory: model.Inventory, machine: model.Machine) -> bool:
+    return machine.is_node and network_plugins.is_third_party(inventory.settings)
+
+
+def _pod_network_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    settings = inventory.settings
+    is_third_party = network_plugins.is_third_party(settings)
+    purpose = f"network.plugin {settings.network.plugin}" if is_third_party else "pod network"
+    yield Traffic(purpose, MACHINES, network_plugins.node_traffic(settings))
+    yield Traffic(purpose, MACHINES_AND_PODS, network_plugins.pod_traffic(settings))
+
+
+def _plugin_feature(name: str, plugin: network_plugins.Plugin) -> Feature:
+    cleanup = _PLUGIN_CLEANUP[name]
+    return Feature(
+        name=name,
+        runs=lambda inventory, machine: machine.is_node and inventory.settings.network.plugin == name,
+        removable=False,
+        cleanup=Cleanup(
+            paths=(f"/etc/cni/net.d/{plugin.conflist}", *cleanup.paths),
+            links=(*plugin.links, *cleanup.links),
+            tables=cleanup.tables,
+            chains=cleanup.chains,
+        ),
+    )
+
+
+def _proxy_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    settings = inventory.settings
+    if settings.proxy_mode == "ipvs":
+        # In this mode, the machine treats packets for Services as its own.
+        ports = settings.node_port_range
+        yield Traffic("NodePorts", MACHINES_AND_PODS, (f"tcp {ports}", f"udp {ports}"))
+        for network in str(settings.service_cidr).split(","):
+            yield Traffic("Services", MACHINES_AND_PODS, ("all",), destination=network)
+
+
+def _gateway_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    ports = [*gateway.PORTS, *([inventory.settings.node_port_range] if inventory.cloud_provider else [])]
+    yield Traffic("gateway", MACHINES_AND_PODS, tuple(f"tcp {port}" for port in ports), public=True)
+
+
+TUNNELS = (
+    Feature(
+        name="vxlan",
+        runs=lambda inventory, machine: (
+            machine.is_node
+            and not _is_third_party(inventory, machine)
+            and inventory.settings.network.mode == "vxlan"
+        ),
+        traffic=_pod_network_traffic,
+        cleanup=Cleanup(links=("kubeforge.1",)),
+    ),
+    Feature(
+        name="third-party-network",
+        runs=_is_third_party,
+        role="cni",
+        traffic=_pod_network_traffic,
+        cleanup=Cleanup(
+            files=(
+                "/etc/modules-load.d/kubeforge-cni.conf",
+                "/etc/systemd/networkd.conf.d/kubeforge-cni.conf",
+                "/etc/NetworkManager/conf.d/kubeforge-cni.conf",
+                "/etc/kubeforge/network-plugin",
+            )
+        ),
+    ),
+    *(_plugin_feature(name, plugin) for name, plugin in network_plugins.PLUGINS.items()),
+    Feature(
+        name="wireguard",
+        runs=lambda inventory, machine: (
+            machine.is_node and inventory.settings.network.encryption == "wireguard"
+        ),
+        traffic=lambda inventory: [Traffic("network.encryption", MACHINES, ("udp 51820",))],
+        cleanup=Cleanup(links=("kubeforge-wg0",)),
+    ),
+    Feature(
+        name="ipsec",
+        runs=lambda inventory, machine: machine.is_node and inventory.settings.network.encryption == "ipsec",
+        traffic=lambda inventory: [Traffic("network.encryption", MACHINES, ("udp 500", "udp 4500", "50"))],
+        cleanup=Cleanup(
+            packages=("charon-systemd", "strongswan-swanctl", "libstrongswan-standard-plugins"),
+            packages_in_use=("/etc/swanctl/conf.d/*",),
+        ),
+    ),
+)
+SERVICES = (
+    Feature(
+        name="kube-proxy",
+        runs=lambda inventory, machine: machine.is_node and inventory.settings.kube_proxy,
+        role="kube_proxy",
+        units=("kube-proxy",),
+        traffic=_proxy_traffic,
+        bindings=lambda inventory, machine: [Binding(PROXY_HEALTH_PORT, "kube-proxy.service")],
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/kube-proxy.conf", "/etc/kubernetes/kube-proxy.yaml"),
+            command=("/opt/kubeforge/venv/bin/kube-proxy", "--cleanup"),
+        ),
+    ),
+    Feature(
+        name="loopback-node-ports",
+        runs=lambda inventory, machine: (
+            machine.is_node and inventory.settings.kube_proxy and inventory.settings.proxy_mode == "iptables"
+        ),
+        role="kube_proxy",
+        cleanup=Cleanup(sysctls=("net.ipv4.conf.all.route_localnet",), chains=("KUBE-FIREWALL",)),
+    ),
+    Feature(
+        name="kube-network",
+        runs=lambda inventory, machine: (
+            machine.is_node and "kube-network" in network_plugins.systemd_units(inventory.settings)
+        ),
+        role="kube_network",
+        units=("kube-network",),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/kube-network.conf", "/etc/tmpfiles.d/kubeforge-network.conf"),
+            paths=("/run/kube-network", "/run/kube-network-memory-guard"),
+        ),
+    ),
+    Feature(
+        name="bgp",
+        runs=lambda inventory, machine: machine.is_node and bool(inventory.settings.network.bgp.peers),
+        role="kube_network",
+        other_units=(bgp.UNIT,),
+        cleanup=Cleanup(files=("/etc/kubernetes/kube-network-bgp.json",), packages=("bird2",)),
+    ),
+    Feature(
+        name="bgp-sessions",
+        runs=lambda inventory, machine: (
+            machine.is_node and bool(inventory.settings.network.bgp.peers_for_labels(machine.labels))
+        ),
+        traffic=lambda inventory: [Traffic("network.bgp", ("routers",), (f"tcp {bgp.PORT}",))],
+        bindings=lambda inventory, machine: [Binding(bgp.PORT, f"{bgp.UNIT}.service")],
+    ),
+    Feature(
+        name="metal-load-balancer",
+        runs=lambda inventory, machine: machine.is_node and inventory.cloud_provider == "metal",
+        role="kube_network",
+        other_units=("kube-network-keepalived",),
+        traffic=lambda inventory: [Traffic("metal_load_balancer", MACHINES, ("112", "icmp"))],
+        cleanup=Cleanup(files=("/etc/kubeforge/address_guard.py",), packages=("keepalived",)),
+    ),
+    Feature(
+        name="cloud-load-balancer",
+        runs=lambda inventory, machine: machine.is_node and clouds.is_cloud_provider(inventory.settings),
+        traffic=lambda inventory: [
+            Traffic(
+                "health checks of load balancers",
+                MACHINES,
+                (f"tcp {PROXY_HEALTH_PORT}", f"tcp {inventory.settings.node_port_range}"),
+            )
+        ],
+    ),
+    Feature(
+        name="node-local-dns",
+        runs=lambda inventory, machine: machine.is_node and bool(inventory.settings.dns.address),
+        traffic=lambda inventory: [Traffic("dns.address", ("pods",), ("udp 53", "tcp 53"))],
+    ),
+)
+GATEWAY = Feature(
+    name="gateway",
+    runs=lambda inventory, machine: machine.is_node and inventory.settings.gateway.enabled,
+    role="gateway",
+    units=("gateway", "gateway-haproxy"),
+    traffic=_gateway_traffic,
+    bindings=lambda inventory, machine: [Binding(port, "gateway-haproxy.service") for port in gateway.PORTS],
+    cleanup=Cleanup(
+        files=("/etc/kubernetes/gateway.conf",),
+        paths=("/var/lib/gateway",),
+        user="gateway",
+        packages=("haproxy",),
+    ),
+)

@@ -1,0 +1,281 @@
+"""All features, with their units in the order in which they depend on each other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from kubeforge.config import monitoring, node_storage
+from kubeforge.inventory import model
+from kubeforge.inventory.features import network
+from kubeforge.inventory.features.description import (
+    MACHINES,
+    MACHINES_AND_PODS,
+    Binding,
+    Cleanup,
+    Feature,
+    Traffic,
+)
+
+API_PORT, DNS_PORT, KUBELET_PORT, NODE_EXPORTER_PORT = 6443, 53, 10250, 9100
+ETCD_PORTS, CONTROLLER_PORTS = "2379-2380", "10257-10259"
+
+
+def _is_node(inventory: model.Inventory, machine: model.Machine) -> bool:
+    return machine.is_node
+
+
+def _is_control_plane(inventory: model.Inventory, machine: model.Machine) -> bool:
+    return "control_plane" in machine.groups
+
+
+def _on_control_plane_if(
+    is_enabled: Callable[[model.Inventory], object],
+) -> Callable[[model.Inventory, model.Machine], bool]:
+    return lambda inventory, machine: _is_control_plane(inventory, machine) and bool(is_enabled(inventory))
+
+
+def _binds_metrics_port(unit: str) -> Callable[[model.Inventory, model.Machine], list[Binding]]:
+    return lambda inventory, machine: [Binding(monitoring.DIRECT_PORTS[unit], f"{unit}.service")]
+
+
+def _api_server_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    port = inventory.settings.component_flags.get("kube-apiserver", {}).get("secure-port", API_PORT)
+    yield Traffic("API server", MACHINES_AND_PODS, (f"tcp {port}",), public=not inventory.load_balancer)
+
+
+def _haproxy_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
+    api = inventory.settings.api
+    # Next to an API server, HAProxy binds only the virtual IP, so both can use port 6443.
+    address = str(api.vip) if _is_control_plane(inventory, machine) and api.vip else ""
+    yield Binding(api.port, "haproxy.service", address)
+
+
+def _controller_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    if inventory.settings.monitoring.enabled:
+        yield Traffic("metrics of the controllers", MACHINES_AND_PODS, (f"tcp {CONTROLLER_PORTS}",))
+
+
+_CONTROL_PLANE = (
+    Feature(
+        name="etcd",
+        runs=lambda inventory, machine: machine in inventory.etcd,
+        role="etcd",
+        units=("etcd",),
+        traffic=lambda inventory: [Traffic("etcd", ("control",), (f"tcp {ETCD_PORTS}",))],
+        bindings=lambda inventory, machine: [
+            Binding(2379, "etcd.service", "127.0.0.1"),
+            Binding(2379, "etcd.service", machine.address),
+            Binding(2380, "etcd.service", machine.address),
+        ],
+        removable=False,
+    ),
+    Feature(
+        name="kube-apiserver",
+        runs=_is_control_plane,
+        role="kube_apiserver",
+        units=("kube-apiserver",),
+        traffic=_api_server_traffic,
+        bindings=lambda inventory, machine: [
+            Binding(
+                API_PORT,
+                "kube-apiserver.service",
+                machine.address if machine in inventory.load_balancer else "",
+            )
+        ],
+        removable=False,
+        cleanup=Cleanup(user="kube-apiserver"),
+    ),
+    Feature(
+        name="haproxy",
+        runs=lambda inventory, machine: machine in inventory.load_balancer,
+        role="haproxy",
+        units=("haproxy",),
+        traffic=lambda inventory: [
+            Traffic("API address", MACHINES_AND_PODS, (f"tcp {inventory.settings.api.port}",), public=True)
+        ],
+        bindings=_haproxy_bindings,
+        cleanup=Cleanup(
+            files=("/etc/haproxy/haproxy.cfg", "/etc/haproxy/kubernetes-ca.crt"),
+            paths=("/run/haproxy-master.sock", "/run/haproxy.pid", "/run/haproxy/admin.sock"),
+            packages=("haproxy",),
+        ),
+    ),
+    Feature(
+        name="keepalived",
+        runs=lambda inventory, machine: (
+            bool(inventory.settings.api.vip) and machine in inventory.load_balancer
+        ),
+        role="keepalived",
+        units=("keepalived",),
+        traffic=lambda inventory: [Traffic("api.vip", MACHINES, ("112",))],
+        cleanup=Cleanup(
+            files=(
+                "/etc/keepalived/keepalived.conf",
+                "/etc/kubeforge/address_guard.py",
+                "/etc/kubeforge/address_guard.json",
+            ),
+            paths=("/run/kubeforge-vip.*",),
+            packages=("keepalived",),
+        ),
+    ),
+    *(
+        Feature(
+            name=unit,
+            runs=_is_control_plane,
+            role=unit.replace("-", "_"),
+            units=(unit,),
+            bindings=_binds_metrics_port(unit),
+            removable=False,
+            cleanup=Cleanup(user=unit),
+        )
+        for unit in ("kube-controller-manager", "kube-scheduler")
+    ),
+    Feature(
+        name="cluster-dns",
+        runs=_on_control_plane_if(lambda inventory: inventory.settings.dns.provider == "kubeforge"),
+        role="cluster_dns",
+        units=("cluster-dns",),
+        traffic=lambda inventory: [
+            Traffic("cluster DNS", MACHINES_AND_PODS, (f"udp {DNS_PORT}", f"tcp {DNS_PORT}"))
+        ],
+        templates=("40-dns.yaml.j2", "41-coredns.yaml.j2"),
+        cleanup=Cleanup(files=("/etc/kubernetes/cluster-dns.conf",), user="cluster-dns"),
+    ),
+    Feature(
+        name="metrics-server",
+        runs=_on_control_plane_if(lambda inventory: inventory.settings.metrics_server),
+        role="metrics_server",
+        units=("metrics-server",),
+        traffic=lambda inventory: [
+            Traffic("metrics API", MACHINES_AND_PODS, (f"tcp {monitoring.DIRECT_PORTS['metrics-server']}",))
+        ],
+        templates=("70-metrics.yaml.j2",),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/metrics-server.conf", "/etc/kubernetes/pki/metrics-server.key"),
+            paths=("/etc/kubernetes/pki/metrics-server.crt",),
+            user="metrics-server",
+        ),
+    ),
+    Feature(
+        name="cloud-controller-manager",
+        runs=_on_control_plane_if(lambda inventory: inventory.cloud_provider),
+        role="cloud_controller_manager",
+        units=("cloud-controller-manager",),
+        bindings=_binds_metrics_port("cloud-controller-manager"),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/cloud-controller-manager.conf", "/etc/kubernetes/cloud.conf"),
+            user="cloud-controller-manager",
+        ),
+    ),
+    Feature(name="controller-metrics", runs=_is_control_plane, traffic=_controller_traffic),
+    Feature(
+        name="backup",
+        runs=_on_control_plane_if(lambda inventory: inventory.settings.backup.schedule),
+        role="cluster_backup",
+        other_units=("cluster-backup.timer", "cluster-backup"),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/pki/backup-keys.vault", "/etc/kubernetes/pki/backup-store.json"),
+            paths=("/var/lib/systemd/timers/stamp-cluster-backup.timer",),
+        ),
+    ),
+)
+_NODES = (
+    Feature(name="python-services", runs=_is_node, role="python_services", removable=False),
+    Feature(name="cni-plugins", runs=_is_node, role="cni", removable=False),
+    Feature(
+        name="containerd",
+        runs=lambda inventory, machine: machine.is_node and not inventory.settings.container_runtime.endpoint,
+        role="containerd",
+        units=("containerd",),
+        removable=False,
+    ),
+    Feature(
+        name="kubelet",
+        runs=_is_node,
+        role="kubelet",
+        units=("kubelet",),
+        traffic=lambda inventory: [Traffic("kubelet", MACHINES_AND_PODS, (f"tcp {KUBELET_PORT}",))],
+        bindings=lambda inventory, machine: [Binding(KUBELET_PORT, "kubelet.service")],
+        removable=False,
+    ),
+    Feature(
+        name="renewal", runs=_is_node, role="renewal", other_units=("kubeforge-renewal",), removable=False
+    ),
+    *network.SERVICES,
+    Feature(
+        name="node-storage",
+        runs=lambda inventory, machine: (
+            machine.is_node
+            and node_storage.is_enabled(inventory.settings.node_storage, inventory.settings.provider)
+        ),
+        role="node_storage",
+        units=("node-storage",),
+        templates=("64-group-snapshots.yaml.j2", "64-snapshots.yaml.j2", "65-node-storage.yaml.j2"),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/node-storage.conf",),
+            paths=(
+                "/var/lib/kubelet/plugins_registry/node-storage.kubeforge.io-reg.sock",
+                "/var/lib/kubelet/plugins/node-storage.kubeforge.io",
+            ),
+        ),
+    ),
+    Feature(
+        name="csi-driver",
+        runs=lambda inventory, machine: (
+            machine.is_node and inventory.cloud_provider not in ("", "metal") and inventory.settings.cloud.csi
+        ),
+        templates=("70-csi.yaml.j2",),
+    ),
+    network.GATEWAY,
+    Feature(
+        name="monitoring",
+        runs=lambda inventory, machine: machine.is_node and inventory.settings.monitoring.enabled,
+        role="metrics_relay",
+        units=("metrics-relay",),
+        traffic=lambda inventory: [
+            Traffic(
+                "monitoring", MACHINES_AND_PODS, (f"tcp {NODE_EXPORTER_PORT}", f"tcp {monitoring.RELAY_PORT}")
+            )
+        ],
+        bindings=_binds_metrics_port("metrics-relay"),
+        cleanup=Cleanup(files=("/etc/kubernetes/metrics-relay.conf",), user="metrics-relay"),
+    ),
+    Feature(
+        name="logs",
+        runs=lambda inventory, machine: machine.is_node and bool(inventory.settings.logs.store),
+        role="log_shipper",
+        units=("log-shipper",),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/log-shipper.json", "/etc/kubernetes/log-shipper.conf"),
+            paths=("/var/log/log-shipper",),
+        ),
+    ),
+)
+FEATURES = (
+    Feature(
+        name="base",
+        runs=lambda inventory, machine: True,
+        role="base",
+        other_units=("kubeforge-firewall",),
+        removable=False,
+    ),
+    # Tunnels come first, because each of their packets passes the firewall's list.
+    *network.TUNNELS,
+    *_CONTROL_PLANE,
+    *_NODES,
+)
+
+
+def features_on(inventory: model.Inventory, machine: model.Machine) -> list[Feature]:
+    return [feature for feature in FEATURES if feature.runs(inventory, machine)]
+
+
+def units_on(inventory: model.Inventory, machine: model.Machine) -> list[str]:
+    """Return the units that have to run on a machine, in dependency order."""
+    return [unit for feature in features_on(inventory, machine) for unit in feature.units]
+
+
+def machines_with(inventory: model.Inventory, name: str) -> tuple[model.Machine, ...]:
+    """Return the machines on which a feature runs."""
+    (feature,) = (feature for feature in FEATURES if feature.name == name)
+    return tuple(machine for machine in inventory.machines if feature.runs(inventory, machine))

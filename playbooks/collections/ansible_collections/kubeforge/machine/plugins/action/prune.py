@@ -1,0 +1,22 @@
+"""Remove the features that a machine should no longer have. `modules/prune.py` documents the options."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar
+
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
+
+
+class ActionModule(RemoteAction):
+    """Compares the machine's records with the wanted features."""
+
+    programs = ("prune",)
+    argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
+        "features": {"type": "dict", "required": True},
+        "wanted": {"type": "list", "elements": "str", "required": True},
+        "volume_directory": {"type": "str", "default": ""},
+        "held": {"type": "bool", "default": False},
+    }
+
+    def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:
+        return {"params": params | {"held": False}}

@@ -1,0 +1,204 @@
+"""A machine records its files, and removes those that are no longer wanted. systemd is simulated."""
+
+import base64
+import getpass
+import grp
+import os
+
+import pytest
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
+    files,
+    health,
+    managed_files,
+    network_cleanup,
+    prune,
+    purge,
+    role_records,
+    systemd,
+    undo,
+)
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+OURS = "# Written by KubeForge\n"
+
+
+class Machine:
+    def __init__(self, root):
+        self.root, self.calls = root, []
+        self.features = {
+            "kubelet": {"role": "kubelet", "units": ["kubelet"], "removable": False},
+            "gateway": {
+                "role": "gateway",
+                "units": ["gateway"],
+                "removable": True,
+                "files": [f"{root}/etc/gateway.conf"],
+                "paths": [f"{root}/var/gateway"],
+            },
+            "announcer": {"role": "kubelet", "units": ["announcer"], "removable": True},
+            "haproxy": {"role": "haproxy", "units": ["haproxy"], "removable": True},
+        }
+
+    def create(self, name, text=OURS):
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / name).write_text(text)
+
+    def apply(self, role, *names, task="Configure", check=False, step=""):
+        entries = [
+            {
+                "dest": f"{self.root}/{name}",
+                "content": base64.b64encode(OURS.encode()),
+                "mode": "644",
+                "owner": getpass.getuser(),
+                "group": grp.getgrgid(os.getegid()).gr_name,
+                "secret": False,
+                "shared": True,
+            }
+            for name in names
+        ]
+        params = {"files": entries, "directories": [], "absent": [], "tidy": [], "owner": [role, task]}
+        return files.run(params | {"rollout": {"step": step} if step else None}, check)
+
+    def prune(self, *wanted, held=False, check=False, volumes=""):
+        params = {"features": self.features, "wanted": wanted, "held": held, "volume_directory": volumes}
+        return prune.run(params, check)
+
+    def files(self):
+        paths = (path.relative_to(self.root) for path in self.root.rglob("*") if path.is_file())
+        return {str(path) for path in paths if path.parts[0] not in ("records", "undo", "undo.lock")}
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    result = Machine(tmp_path)
+    (tmp_path / "systemd/system").mkdir(parents=True)
+    records = f"{tmp_path}/records"
+    monkeypatch.setattr(command, "UNITS", f"{tmp_path}/systemd/system")
+    monkeypatch.setattr(role_records, "ROOT", f"{records}/roles")
+    monkeypatch.setattr(undo, "ROOT", f"{tmp_path}/undo")
+    monkeypatch.setattr(managed_files, "ROOT", records)
+    for function in (managed_files.back_up_original_file, managed_files.preexisting_running_services):
+        monkeypatch.setattr(function, "__defaults__", (records,))
+    monkeypatch.setattr(systemd, "LINKS", f"{tmp_path}/systemd/system/*.wants")
+    monkeypatch.setattr(purge, "recorded", list)
+    monkeypatch.setattr(health, "is_working", lambda name, rollout: True)
+    monkeypatch.setattr(
+        systemd, "systemctl", lambda *words, timeout=0: result.calls.append(" ".join(words)) or ""
+    )
+    return result
+
+
+def test_file_that_a_task_no_longer_writes_is_removed_unless_another_role_has_it(machine):
+    machine.apply("kubelet", "etc/ca.crt", "etc/old.conf", "etc/kept.conf")
+    machine.apply("gateway", "etc/ca.crt")
+    machine.create("etc/theirs.conf")
+    assert machine.apply("kubelet", "etc/kept.conf", check=True)["changed"]
+    assert "etc/old.conf" in machine.files()
+    assert machine.apply("kubelet", "etc/kept.conf", task="Renamed")["changed"]
+    assert machine.files() == {"etc/ca.crt", "etc/kept.conf", "etc/theirs.conf"}
+    machine.create("etc/old.conf", "the administrator's")
+    assert not machine.apply("kubelet", "etc/kept.conf")["changed"]
+
+
+def test_rollout_holds_back_the_removal_of_a_file_and_can_revert_it(machine):
+    unit = "systemd/system/kubelet.service"
+    machine.apply("kubelet", unit, "etc/policy.yaml")
+    assert machine.apply("kubelet", unit, step="hold")["held"] == "kubelet"
+    machine.apply("kubelet", unit, step="apply")
+    assert machine.files() == {unit}
+    undo.restore_files()
+    assert machine.files() == {unit, "etc/policy.yaml"}
+    assert machine.apply("kubelet", unit)["changed"]
+
+
+def test_unwanted_role_is_stopped_and_removed_with_its_state_and_directories(machine):
+    machine.apply("kubelet", "etc/ca.crt")
+    machine.apply("gateway", "etc/ca.crt", "etc/new/key", "systemd/system/gateway.service")
+    machine.create("var/gateway/state")
+    before = machine.files()
+    assert not machine.prune("gateway")["changed"]
+    assert "gateway: stop" in machine.prune(check=True)["diff"]["prepared"]
+    assert machine.files() == before and not machine.calls
+    assert machine.prune()["changed"]
+    assert machine.calls[0] == "stop gateway"
+    assert machine.files() == {"etc/ca.crt"} and not (machine.root / "etc/new").exists()
+    assert not machine.prune()["changed"]
+
+
+def test_interrupted_removal_is_finished_by_the_next_run(machine, monkeypatch):
+    machine.apply("gateway", "etc/key", "systemd/system/gateway.service")
+    machine.create("var/gateway/state")
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(files.Changes, "give_back", lambda *_: (_ for _ in ()).throw(KeyboardInterrupt))
+        machine.prune()
+    machine.prune()
+    assert machine.files() == set()
+
+
+def test_role_that_this_release_does_not_have_is_removed(machine):
+    machine.apply("retired", "systemd/system/retired.service", "etc/retired.conf")
+    machine.prune()
+    assert machine.files() == set() and "stop retired" in machine.calls
+
+
+@pytest.mark.parametrize(("unit_text", "is_removed"), [(OURS, True), ("the administrator's", False)])
+def test_without_a_record_only_our_unit_file_proves_that_a_feature_is_ours(machine, unit_text, is_removed):
+    machine.create("systemd/system/gateway.service", unit_text)
+    machine.create("etc/gateway.conf", "")
+    machine.create("var/gateway/state", "")
+    assert machine.prune()["changed"] == is_removed
+    assert len(machine.files()) == (0 if is_removed else 3)
+
+
+def test_part_of_a_wanted_role_stays_while_its_service_may_still_use_it(machine):
+    machine.apply("kubelet", "systemd/system/kubelet.service", "systemd/system/announcer.service")
+    machine.apply("kubelet", "systemd/system/kubelet.service")
+    assert not machine.prune(held=True)["changed"]
+    machine.prune()
+    assert machine.files() == {"systemd/system/kubelet.service"} and "stop announcer" in machine.calls
+
+
+def test_service_that_ran_before_gets_its_configuration_back(machine):
+    machine.create("etc/haproxy.cfg", "the administrator's")
+    machine.create("records/services", "haproxy\n")
+    machine.apply("haproxy", "etc/haproxy.cfg", "systemd/system/haproxy.service.d/kubeforge.conf")
+    machine.prune()
+    assert machine.files() == {"etc/haproxy.cfg"}
+    assert (machine.root / "etc/haproxy.cfg").read_text() == "the administrator's"
+    assert machine.calls[-1] == "start --no-block haproxy"
+
+
+@pytest.mark.parametrize("wanted", ["", "/srv/other"])
+def test_node_storage_cannot_lose_sight_of_its_volumes(machine, wanted):
+    machine.create(
+        "systemd/system/node-storage.service", f"{OURS}ExecStart=x --path={machine.root}/volumes\n"
+    )
+    machine.prune(volumes=wanted)
+    machine.create("volumes/pvc-1/data")
+    machine.prune(volumes=f"{machine.root}/volumes")
+    with pytest.raises(Failure, match=r"still has volumes or snapshots \(1\)"):
+        machine.prune(volumes=wanted)
+
+
+def test_only_a_plugins_chains_and_the_rules_for_them_are_deleted():
+    saved = """*filter
+:INPUT DROP [0:0]
+:DOCKER - [0:0]
+:cali-INPUT - [0:0]
+-A INPUT -m comment --comment "cali:Cz_u1IQiXIMmKD4c" -j cali-INPUT
+-A INPUT -p tcp --dport 22 -j ACCEPT
+-A FORWARD -m comment --comment "cali:S93hcgKJrXEqnTfs" -m mark --mark 0x10000/0x10000 -j ACCEPT
+-A cali-INPUT -j DROP
+COMMIT
+*nat
+:DOCKER - [0:0]
+COMMIT
+"""
+    assert network_cleanup.removal_script(saved, ("cali-",)).splitlines() == [
+        "*filter",
+        '-D INPUT -m comment --comment "cali:Cz_u1IQiXIMmKD4c" -j cali-INPUT',
+        '-D FORWARD -m comment --comment "cali:S93hcgKJrXEqnTfs" -m mark --mark 0x10000/0x10000 -j ACCEPT',
+        "-F cali-INPUT",
+        "-X cali-INPUT",
+        "COMMIT",
+    ]
