@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
 	test-flannel test-opensearch test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
-	test-growth test-growth-sample test-cloud fuzz collection bench coverage coverage-report audit release
+	test-growth test-growth-sample test-convergence test-convergence-sample test-cloud fuzz collection bench coverage coverage-report audit release
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -130,9 +130,10 @@ format: $(STAMP)  ## formats the code
 # -- The test tiers. tests/tiers.py puts each test into one.
 
 TIER1 := lint test-unit test-sqlite test-single-node
-TIER2 := test-system test-parity-replay test-chaos-loopback test-growth-sample test-roles test-ha
+TIER2 := test-system test-parity-replay test-chaos-loopback test-growth-sample test-roles test-ha test-convergence-sample
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
-	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-growth test-chaos test-opensearch
+	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-growth test-chaos test-opensearch \
+	test-convergence
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -166,6 +167,12 @@ test-roles: $(STAMP) $(APT_STAMP)
 
 test-ha: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 	$(CLUSTER_TESTS) -rP tests/e2e -m tier2
+
+test-convergence-sample: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
+	$(CLUSTER_TESTS) tests/convergence -m tier2
+
+test-convergence: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## every change of the inventory gives the same cluster as a fresh install; needs Go 1.26
+	$(CLUSTER_TESTS) -rP tests/convergence
 
 test-go: $(STAMP) $(APT_STAMP) $(CLIENTS) $(GO_PROGRAMS)
 	$(COMPONENT_TESTS) -m tier3

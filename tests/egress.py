@@ -80,13 +80,17 @@ def _run_ip_rule(
     return subprocess.run(command, capture_output=True, check=False)
 
 
-def _mirror_addresses(release_name: str) -> set[str]:
+def mirror_hosts(release_name: str) -> list[str]:
     urls = (
         [proxy]
         if (proxy := image.apt_proxy())
         else [source.uri for source in apt_sources.release_sources(release_name)]
     )
-    hosts = {urlsplit(url).hostname for url in urls} - {None}
+    return sorted({name for url in urls if (name := urlsplit(url).hostname)})
+
+
+def _mirror_addresses(release_name: str) -> set[str]:
+    hosts = mirror_hosts(release_name)
     return {str(info[4][0]) for name in hosts for info in socket.getaddrinfo(name, None, socket.AF_INET)}
 
 

@@ -29,6 +29,7 @@ jobs:
           - suites: test-upstream
           - suites: test-parity test-opensearch
           - suites: test-chaos test-growth
+          - suites: test-convergence
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

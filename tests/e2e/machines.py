@@ -45,7 +45,13 @@ class Servers:
 
 @contextlib.contextmanager
 def provision_servers(
-    directory: Path, name: str, subnet: str, addresses: Mapping[str, str], image: str = ""
+    directory: Path,
+    name: str,
+    subnet: str,
+    addresses: Mapping[str, str],
+    image: str = "",
+    *,
+    mirror: bool = False,
 ) -> Iterator[Servers]:
     release, image = (
         os.environ.get("E2E_RELEASE") or "bookworm",
@@ -58,7 +64,7 @@ def provision_servers(
     provider = provider_for(settings)
     assert provider is not None
     egress.restrict_inventory(
-        {"name": name, "local": {"network": subnet, "release": release, "image": image}}
+        {"name": name, "local": {"network": subnet, "release": release, "image": image}}, mirror=mirror
     )
     try:
         specs = [interface.MachineSpec(name=host, address=address) for host, address in addresses.items()]
