@@ -8,6 +8,7 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
+from kubeforge.stages.preflight import supported_systems
 from scripts import lock
 
 PROJECT = tomllib.loads((lock.ROOT / "pyproject.toml").read_text())["project"]
@@ -46,3 +47,17 @@ def test_development_dependencies_are_pinned_in_lock_file(extra):
 def test_development_lock_file_pins_same_versions_as_release_lock_file(name):
     different = dict(set(pins(lock.DIRECTORY / f"{name}.txt")) - set(pins(lock.CONSTRAINTS)))
     assert set(different) <= set(re.findall(r"^[\w-]+", lock.OVERRIDES.read_text(), re.MULTILINE))
+
+
+def test_pinned_numpy_runs_on_cpus_below_x86_64_v2():
+    """From 2.4 on, its wheels die with "Illegal instruction" under `qemu-x86_64 -cpu kvm64`."""
+    for name in lock.requirements_by_lock_file(PROJECT):
+        assert Requirement("numpy<2.4").specifier.contains(
+            dict(pins(lock.DIRECTORY / f"{name}.txt"))["numpy"]
+        )
+
+
+def test_pip_sees_which_pythons_are_supported():
+    supported = Requirement(f"python{PROJECT['requires-python']}").specifier
+    assert all(map(supported.contains, supported_systems.PYTHON_VERSIONS.values()))
+    assert not supported.contains("3.15.0")
