@@ -23,7 +23,7 @@ for choice in "${packages[@]}"; do
 done
 [ ${#missing[@]} -eq 0 ] && exit 0
 export DEBIAN_FRONTEND=noninteractive
-apt-get update -qq
+apt-get update -qq || echo "Continuing with the package sources that work." >&2
 # Services that packages would start on this computer stay off: tests start their own. A policy that is there stays.
 policy=/usr/sbin/policy-rc.d
 if [ ! -e $policy ]; then

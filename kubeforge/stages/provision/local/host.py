@@ -74,12 +74,17 @@ def install_packages(packages: tuple[str, ...]) -> None:
     if command.succeeds([*arguments, "--download-only"], timeout=300):
         command.run(arguments, timeout=600)
         return
-    command.run(
-        [*APT, "update"],
-        timeout=300,
-        hint="check that this computer can reach its apt mirror",
-    )
-    command.run(arguments, timeout=600, hint="check that this computer can reach its apt mirror")
+    hint = "check that this computer can reach its apt mirror"
+    try:
+        command.run([*APT, "update"], timeout=300, hint=hint)
+    except interface.ProvisionError as update_error:
+        # The sources that still work may have the packages.
+        try:
+            command.run(arguments, timeout=600, hint=hint)
+        except interface.ProvisionError as error:
+            raise interface.ProvisionError(f"{error}; before that, {update_error}", hint=hint) from error
+    else:
+        command.run(arguments, timeout=600, hint=hint)
 
 
 def install_from_debian(package: str) -> None:

@@ -149,8 +149,7 @@ def finish_interrupted_transaction() -> None:
         run_apt_get("clean")
         for path in glob.glob(f"{LISTS}/*_*"):
             os.unlink(path)
-        update_lists()
-        with _block_service_starts():
+        with _updated_lists(), _block_service_starts():
             # This fails for packages that are only half unpacked, which apt then installs again.
             configure_command = ["dpkg", "--force-confold", "--configure", "--pending"]
             environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
@@ -189,6 +188,22 @@ def update_lists() -> None:
     run_apt_get("update")
 
 
+@contextlib.contextmanager
+def _updated_lists() -> Iterator[None]:
+    """Update the lists for an installation. A source that fails matters only if the installation does too."""
+    update_error = None
+    try:
+        update_lists()
+    except Failure as error:
+        update_error = error
+    try:
+        yield
+    except Failure as error:
+        if update_error is None:
+            raise
+        raise Failure(f"{error}; before that, {update_error}") from error
+
+
 def install_first_alternatives(choices: list[list[str]]) -> list[str]:
     """Install the first known package of each choice, and return those."""
     selected_packages = [next((name for name in names if known(name)), names[0]) for names in choices]
@@ -202,8 +217,8 @@ def install_missing(choices: list[list[str]]) -> list[str]:
         # Old lists name versions that the mirror has deleted.
         with contextlib.suppress(Failure):
             return install_first_alternatives(choices)
-    update_lists()
-    return install_first_alternatives(choices)
+    with _updated_lists():
+        return install_first_alternatives(choices)
 
 
 def record_installed_packages(names: list[str]) -> None:
