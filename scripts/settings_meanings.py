@@ -597,7 +597,7 @@ SECTIONS = (
             "local.image": (
                 "`full` has the service packages preinstalled. With `bare`, the roles install them."
             ),
-            "local.release": "The distribution: Debian `bookworm` or `trixie`, or Ubuntu `jammy` or `noble`.",
+            "local.release": "Debian `bookworm` or `trixie`, or Ubuntu `jammy`, `noble` or `resolute`.",
             "local.pools": (
                 "[Pools of workers](#each-of-localpools), in addition to the machines in the inventory."
             ),

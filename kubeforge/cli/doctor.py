@@ -24,12 +24,17 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
         facts_by_machine = _run_preflight_checks(cluster_inventory, state)
     except errors.MachineError as error:
         if form is output.Format.JSON:
-            output.print_json(_build_report(cluster_inventory, {}, error.problems))
+            output.print_json(_build_report(cluster_inventory, {}, error.problems, ()))
         raise
+    warnings = [
+        *checks.warnings(cluster_inventory, facts_by_machine, identity.cluster_fingerprint(state)),
+        *_end_of_life_warnings(cluster_inventory, facts_by_machine),
+    ]
     if form is output.Format.JSON:
-        output.print_json(_build_report(cluster_inventory, facts_by_machine, ()))
+        output.print_json(_build_report(cluster_inventory, facts_by_machine, (), warnings))
     else:
         _print_facts_table(cluster_inventory, facts_by_machine)
+        common.print_lines(f"Warning: {warning}" for warning in warnings)
 
 
 def _run_preflight_checks(
@@ -59,7 +64,10 @@ def _run_preflight_checks(
 
 
 def _build_report(
-    inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts], problems: Sequence[str]
+    inventory: model.Inventory,
+    facts_by_machine: dict[str, facts.Facts],
+    problems: Sequence[str],
+    warnings: Sequence[str],
 ) -> object:
     machines = [
         {
@@ -81,7 +89,7 @@ def _build_report(
         "ok": not problems,
         "problems": problems,
         "machines": machines,
-        "warnings": _end_of_life_warnings(inventory, facts_by_machine),
+        "warnings": warnings,
     }
 
 
@@ -107,9 +115,6 @@ def _print_facts_table(cluster_inventory: model.Inventory, facts_by_machine: dic
         )
     common.console.print(output_table, soft_wrap=True)
     common.console.print(_success_summary(cluster_inventory))
-    common.print_lines(
-        f"Warning: {warning}" for warning in _end_of_life_warnings(cluster_inventory, facts_by_machine)
-    )
 
 
 def _success_summary(inventory: model.Inventory) -> str:

@@ -83,10 +83,10 @@ class LocalSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Machines that KubeForge starts on this computer.
 
     `network` is their subnet, whose first address is this computer's; `image` is `full` (service packages
-    inside) or `bare`; `release` is the Debian (bookworm, trixie) or Ubuntu (jammy, noble) release inside.
+    inside) or `bare`; `release` is the Debian (bookworm, trixie) or Ubuntu (jammy, noble, resolute) release.
     """
 
     network: families.Networks = families.parse("10.77.0.0/24")
     image: Literal["full", "bare"] = "full"
-    release: Literal["bookworm", "trixie", "jammy", "noble"] = "bookworm"
+    release: Literal["bookworm", "trixie", "jammy", "noble", "resolute"] = "bookworm"
     pools: tuple[LocalPool, ...] = ()

@@ -88,6 +88,8 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     facts_by_name = preflight.run(
         outcome.inventory, context.state.known_hosts, context.reporter.step, fingerprint, excluded_facts
     )
+    for warning in checks.warnings(outcome.inventory, facts_by_name, fingerprint):
+        context.reporter.note(f"warning: {warning}")
     cluster_id = next(
         (
             machine_facts.identity.cluster

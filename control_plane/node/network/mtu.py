@@ -17,8 +17,9 @@ def pod_mtu(links: Iterable[Object], address: str, mode: str, encrypted: wiregua
 
 
 def _interface_mtu(links: Iterable[Object], address: str) -> int:
-    """MTU of the interface that carries an address."""
+    """MTU of the interface that carries an address. An address on loopback is reached through another one."""
     for link in links:
-        if any(item.get("local") == address for item in link.get("addr_info") or ()):
+        has_address = any(item.get("local") == address for item in link.get("addr_info") or ())
+        if has_address and link.get("link_type") != "loopback":
             return int(link.get("mtu") or 1500)
     return 1500

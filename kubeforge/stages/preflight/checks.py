@@ -9,11 +9,14 @@ import msgspec
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
 from kubeforge.stages.preflight import (
+    cidr_overlaps,
     facts,
     immutable_settings,
     ownership,
+    pod_requirements,
     port_conflicts,
     runtime_paths,
+    sudo,
     supported_systems,
 )
 from kubeforge.stages.software import downgrades
@@ -49,6 +52,8 @@ def problems(
     inventory: model.Inventory,
     facts_by_name: Mapping[str, facts.Facts],
     fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT,
+    *,
+    is_adopted: bool = False,
 ) -> list[str]:
     """Return every error in the machines' facts. `fingerprint` identifies this cluster's machines."""
     lines: list[str] = []
@@ -68,13 +73,72 @@ def problems(
                     else _new_machine_problems(inventory, machine, machine_facts)
                 )
                 lines += [f"{machine.name}: {text}" for text in extra_problems]
-    return lines
+    return lines + _errors_and_warnings(inventory, facts_by_name, fingerprint, is_adopted)[0]
+
+
+def warnings(
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT,
+) -> list[str]:
+    """Return what may not work on the machines, but does not stop `up`."""
+    return _errors_and_warnings(inventory, facts_by_name, fingerprint, is_adopted=False)[1]
+
+
+def _errors_and_warnings(
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    fingerprint: identity.Fingerprint,
+    is_adopted: bool,
+) -> tuple[list[str], list[str]]:
+    """Run the checks that only warn about what is already installed, so that it can still be managed."""
+    facts_by_name = {
+        name: machine_facts
+        for name, machine_facts in facts_by_name.items()
+        if not ownership.ownership_problem(machine_facts, fingerprint)
+    }
+    members = {
+        name
+        for name, machine_facts in facts_by_name.items()
+        if ownership.belongs_to_cluster(machine_facts, fingerprint)
+    }
+    # A cluster that has a CA may be restored onto new machines, and keeps its CIDRs then too.
+    is_installed = is_adopted or bool(members or fingerprint.authorities)
+    errors, notes = cidr_overlaps.find(inventory, facts_by_name, is_installed=is_installed)
+    for machine in inventory.machines:
+        if (machine_facts := facts_by_name.get(machine.name)) is None:
+            continue
+        is_member = machine.name in members
+        keeps_mtu = (is_member or is_adopted) and pod_requirements.runs_with_mtu(inventory, machine_facts)
+        for text in pod_requirements.file_system_problems(inventory, machine, machine_facts):
+            (notes if is_member else errors).append(f"{machine.name}: {text}")
+        for text in pod_requirements.mtu_problems(inventory, machine, machine_facts):
+            (notes if keeps_mtu else errors).append(f"{machine.name}: {text}")
+        notes += [f"{machine.name}: {text}" for text in _system_warnings(machine, machine_facts)]
+    return errors, notes
+
+
+def _system_warnings(machine: model.Machine, machine_facts: facts.Facts) -> Iterator[str]:
+    if (machine_facts.os, machine_facts.os_version) in supported_systems.UNTESTED:
+        yield f"KubeForge has not been tested on {machine_facts.os} {machine_facts.os_version}"
+    if (
+        machine_facts.has_sudo_rs
+        and machine.ssh_user != "root"
+        and machine.variables.get("ansible_become_password")
+        and not machine.variables.get("ansible_become_exe")
+    ):
+        yield (
+            "its sudo is sudo-rs, whose password prompt Ansible does not recognize; allow passwordless "
+            "sudo, or set ansible_become_exe: sudo.ws to use the original sudo"
+        )
 
 
 def _machine_problems(
     inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
 ) -> Iterator[str]:
-    if (
+    if machine_facts.sudo_requires_tty:
+        yield f"sudo requires a terminal, which KubeForge does not use; {sudo.requiretty_remedy(machine)}"
+    elif (
         machine_facts.uid != 0
         and not machine_facts.sudo
         and not machine.variables.get("ansible_become_password")

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from kubeforge.stages.preflight import host_network
 from kubeforge.stages.preflight.supported_systems import PYTHON_VERSIONS
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
@@ -16,7 +17,9 @@ export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin"
 [ -r /etc/os-release ] && . /etc/os-release
 uid=$(id -u)
 echo "uid=$uid"
-{ [ "$uid" = 0 ] || sudo -n true 2>/dev/null; } && echo sudo=yes || echo sudo=no
+{ [ "$uid" = 0 ] || refusal=$(sudo -n true 2>&1); } && echo sudo=yes || echo sudo=no
+case $refusal in *'must have a tty'*) echo sudo_requires_tty=yes ;; esac
+sudo --version 2>&1 | grep -q '^sudo-rs' && echo sudo_rs=yes
 echo "os=$ID"
 echo "os_version=$VERSION_ID"
 echo "arch=$(uname -m)"
@@ -78,6 +81,19 @@ $as test -s /var/lib/kube-apiserver/state.db && echo "sqlite=yes"
 for path in /var/lib/etcd /var/lib/containerd /var/lib/kubelet; do
   mountpoint -q $path 2>/dev/null && echo "mount=$path $(df -Pk $path | awk 'END {print $4 * 1024}')"
 done
+# The file system of containerd's snapshots, whose directory may be a symlink or may not exist yet.
+path=$(realpath -m /var/lib/containerd/io.containerd.snapshotter.v1.overlayfs)
+while [ -n "$path" ] && [ ! -e "$path" ]; do path=${path%/*}; done
+kind=$(findmnt -n -o FSTYPE -T "${path:-/}" 2>/dev/null | tail -n 1)
+case $kind in
+  zfs) kind="zfs $(cat /sys/module/zfs/version 2>/dev/null)" ;;
+  xfs) kind="xfs $(xfs_info "$(findmnt -n -o TARGET -T "${path:-/}" | tail -n 1)" 2>&1 | grep -o ftype=0)" ;;
+esac
+echo "image_file_system=$kind"
+if ! grep -qw overlay /proc/filesystems && ! systemd-detect-virt --quiet --container &&
+  command -v modprobe >/dev/null && ! modprobe --quiet --dry-run overlay; then
+  echo overlayfs=no
+fi 2>/dev/null
 network=$(ls /etc/cni/net.d 2>/dev/null | grep -E '[.](conf|conflist|json)$' | head -n 1)
 [ -n "$network" ] && echo "network=$network"
 # The network plugin that the machine was set up with.
@@ -105,7 +121,7 @@ $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
   echo "port=$local ${unit:--} ${name:--}"
 done
 """
-SCRIPT += end_of_life.SCRIPT + installed.SCRIPT
+SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT
 
 
 def program_checks(paths: Iterable[str]) -> str:
@@ -145,6 +161,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `beside` maps each address to the other IP family's address on the same interface.
     - `versions` has the minor versions of etcd and containerd, if installed.
     - `missing_programs` are the paths that `program_checks` did not find.
+    - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
     """
 
     uid: int = -1
@@ -183,6 +200,11 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     versions: dict[str, str] = {}
     programs: dict[str, installed.Program] = {}
     missing_programs: tuple[str, ...] = ()
+    host: host_network.HostNetwork = host_network.HostNetwork()
+    image_file_system: str = ""
+    lacks_overlayfs: bool = False
+    sudo_requires_tty: bool = False
+    has_sudo_rs: bool = False
 
     @property
     def has_etcd_data(self) -> bool:
@@ -268,6 +290,11 @@ def parse(text: str) -> Facts:
         kubelet_server=values.get("kubelet_server", ""),
         mounts=mounts,
         missing_programs=tuple(missing_programs),
+        host=host_network.parse(text.splitlines()),
+        image_file_system=values.get("image_file_system", ""),
+        lacks_overlayfs=values.get("overlayfs") == "no",
+        sudo_requires_tty=values.get("sudo_requires_tty") == "yes",
+        has_sudo_rs=values.get("sudo_rs") == "yes",
         nftables_error=values.get("nftables_error", ""),
         has_sqlite_data=values.get("sqlite") == "yes",
         versions=end_of_life.parse(text.splitlines()),

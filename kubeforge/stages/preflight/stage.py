@@ -125,7 +125,9 @@ def gather_facts(machine: model.Machine, known_hosts: Path, programs: Collection
         raise ssh.Unreachable(
             machine.name,
             f"sudo refuses {machine.ssh_user}: {output.stderr.strip() or 'the password is wrong'}",
-            "correct ansible_become_password",
+            sudo.requiretty_remedy(machine)
+            if "must have a tty" in output.stderr
+            else "correct ansible_become_password",
         )
     if output.code and not output.stdout:
         raise ssh.Unreachable(

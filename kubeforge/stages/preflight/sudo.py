@@ -34,3 +34,11 @@ def is_passwordless(client: paramiko.SSHClient, machine: model.Machine) -> bool:
             f"add the line `127.0.1.1 {hostname}` to /etc/hosts on {machine.name}, or fix its name servers",
         )
     return probe_result == "passwordless"
+
+
+def requiretty_remedy(machine: model.Machine) -> str:
+    """Return what to do about `requiretty`. A terminal would corrupt the programs and archives on stdin."""
+    return (
+        f"add the line `Defaults:{machine.ssh_user} !requiretty` with visudo on {machine.name}, "
+        "or use ansible_user: root"
+    )

@@ -7,6 +7,9 @@ PYTHON_VERSIONS = {
     ("debian", "13"): "3.13",
     ("ubuntu", "22.04"): "3.11",
     ("ubuntu", "24.04"): "3.12",
+    ("ubuntu", "26.04"): "3.14",
 }
 """Supported systems and the Python each runs the services with (installed by the role where it is not the
 default)."""
+UNTESTED = (("ubuntu", "26.04"),)
+"""The systems that are accepted with a warning."""

@@ -154,4 +154,4 @@ def _run_preflight_checks(inventory: model.Inventory, facts_by_machine: dict[str
         )
         for name, machine_facts in facts_by_machine.items()
     }
-    return checks.problems(inventory, filtered_facts)
+    return checks.problems(inventory, filtered_facts, is_adopted=True)

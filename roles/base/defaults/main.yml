@@ -23,5 +23,5 @@ base_units: []
 base_needs: [/proc/sys/net/bridge]
 base_systems:
   debian: ["12", "13"]
-  ubuntu: ["22.04", "24.04"]
+  ubuntu: ["22.04", "24.04", "26.04"]
 base_apt_proxy: {}

@@ -96,4 +96,4 @@ argument_specs:
         type: dict
         default:
           debian: ["12", "13"]
-          ubuntu: ["22.04", "24.04"]
+          ubuntu: ["22.04", "24.04", "26.04"]

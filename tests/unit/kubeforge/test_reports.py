@@ -134,6 +134,7 @@ def test_an_end_of_life_warning_does_not_change_the_exit_code(inventory, monkeyp
         (inventory.parent / "bin" / name).chmod(0o755)
     # The computer that runs the tests need not pass the preflight checks.
     monkeypatch.setattr(checks, "problems", lambda *_: [])
+    monkeypatch.setattr(checks, "warnings", lambda *_: [])
     monkeypatch.setattr(common, "now", lambda: datetime.datetime(2026, 12, 27, tzinfo=datetime.UTC))
     assert main.run([command, "-i", str(inventory), "-o", "json"]) == code
     (warning,) = json.loads(capsys.readouterr().out)["warnings"]  # none for etcd: the datastore is SQLite

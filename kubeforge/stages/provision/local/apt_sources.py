@@ -81,6 +81,7 @@ RELEASES = {
     "trixie": Release(distribution=DEBIAN, version="13"),
     "jammy": Release(distribution=UBUNTU, version="22.04"),
     "noble": Release(distribution=UBUNTU, version="24.04", packages=("systemd-resolved",)),
+    "resolute": Release(distribution=UBUNTU, version="26.04", packages=("systemd-resolved",)),
 }
 """The releases that local machines can run, by code name."""
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from control_plane.node.network import cni_configuration, masquerade, pod_routes
+from control_plane.node.network.mtu import pod_mtu
 
 
 def node(name: str, cidr: str, address: str) -> dict[str, Any]:
@@ -130,3 +131,8 @@ def test_dual_stack_pod_cidrs_get_routes_per_family_or_via_vxlan() -> None:
     ]["ipam"]
     assert ranges["ranges"] == [[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00:0:0:1::/64"}]]
     assert ranges["routes"] == [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]
+
+
+def test_pod_mtu_ignores_loopback_when_it_has_the_node_address() -> None:
+    links = [{"ifname": "lo", "link_type": "loopback", "mtu": 65536, "addr_info": [{"local": "10.0.0.1"}]}]
+    assert pod_mtu(links, "10.0.0.1", "vxlan", None) == 1450

@@ -1,0 +1,92 @@
+"""A machine's interfaces, routes and name servers, as part of its facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+MAX_ROUTES = 5000
+"""How many routes of each IP family are read. A router may have a million."""
+SCRIPT = rf"""
+ip -o link show 2>/dev/null | awk '{{sub("[@:].*", "", $2); print "link=" $2, $5}}'
+ip -o addr show 2>/dev/null | awk '{{print "link_address=" $2, $4}}'
+for family in -4 -6; do
+  ip -o $family route show table all 2>/dev/null | grep -Ev '^(local|broadcast|multicast|anycast|throw) ' |
+    head -n {MAX_ROUTES} | sed 's/^/route=/'
+done
+awk '$1 == "nameserver" {{print "name_server=" $2}}' /etc/resolv.conf 2>/dev/null
+awk '$1 == "nameserver" {{print "name_server=" $2}}' /run/systemd/resolve/resolv.conf 2>/dev/null
+sed -nE 's/^ *--mtu=([0-9]+).*/pod_mtu=\1/p' /etc/systemd/system/kube-network.service 2>/dev/null
+"""
+_ROUTE_TYPES = ("unicast", "blackhole", "unreachable", "prohibit")
+_POD_INTERFACE_PREFIXES = (
+    *("kubeforge", "cni0", "kube-ipvs", "kube-bridge", "kube-dummy-if", "nodelocaldns"),
+    *("flannel", "cali", "tunl0", "vxlan.calico", "vxlan-v6.calico", "wireguard.cali", "wg-v6.cali"),
+    *("cilium_", "lxc_health", "weave", "antrea-", "ovn0"),
+)
+
+
+class Route(msgspec.Struct, frozen=True):
+    """A route of any table, in the words of `ip route`. With several next hops, it has the first."""
+
+    destination: str
+    interface: str = ""
+    gateway: str = ""
+    protocol: str = ""
+
+
+class HostNetwork(msgspec.Struct, frozen=True, kw_only=True):
+    """`mtus` are by interface, and `addresses` are pairs of an interface and an address with its prefix.
+
+    `pod_mtu` is the `--mtu` that kube-network is installed with, or 0.
+    """
+
+    mtus: dict[str, int] = {}
+    addresses: tuple[tuple[str, str], ...] = ()
+    routes: tuple[Route, ...] = ()
+    name_servers: tuple[str, ...] = ()
+    pod_mtu: int = 0
+
+    def interface_of(self, address: str) -> str:
+        """Return the interface that has an address, or an empty string."""
+        return next((name for name, cidr in self.addresses if cidr.partition("/")[0] == address), "")
+
+
+def is_pod_interface(name: str) -> bool:
+    """Return whether KubeForge, kube-proxy or a common CNI plugin creates interfaces with this name."""
+    return name.startswith(_POD_INTERFACE_PREFIXES)
+
+
+def parse(lines: Iterable[str]) -> HostNetwork:
+    """Parse the script's output, ignoring other lines."""
+    mtus, addresses, routes, name_servers, pod_mtu = {}, [], [], [], 0
+    for line in lines:
+        key, _, value = line.partition("=")
+        match key, value.split():
+            case "link", [name, mtu] if mtu.isdecimal():
+                mtus[name] = int(mtu)
+            case "link_address", [name, address]:
+                addresses.append((name, address))
+            case "route", [_, _, *_] as words:
+                routes.append(_parse_route(words))
+            case "name_server", [address]:
+                name_servers.append(address.partition("%")[0])
+            case "pod_mtu", [mtu] if mtu.isdecimal():
+                pod_mtu = int(mtu)
+    return HostNetwork(
+        mtus=mtus,
+        addresses=tuple(addresses),
+        routes=tuple(dict.fromkeys(routes)),
+        name_servers=tuple(dict.fromkeys(name_servers)),
+        pod_mtu=pod_mtu,
+    )
+
+
+def _parse_route(words: list[str]) -> Route:
+    words = [word for word in words if word not in (*_ROUTE_TYPES, "inet", "inet6")]
+
+    def value_of(key: str) -> str:
+        return words[words.index(key) + 1] if key in words[:-1] else ""
+
+    return Route(words[0] if words else "", value_of("dev"), value_of("via"), value_of("proto"))

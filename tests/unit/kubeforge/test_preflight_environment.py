@@ -1,0 +1,197 @@
+"""Preflight compares the settings with each machine's networks, file system and sudo."""
+
+import re
+
+import msgspec
+import pytest
+import yaml
+
+from control_plane.node.kube_proxy import service_cidr_routes
+from control_plane.node.network import ipsec, pod_routes, wireguard
+from kubeforge.inventory import load
+from kubeforge.stages.preflight import checks, facts
+from kubeforge.state import identity
+
+SUITABLE = """
+uid=0
+os=debian
+os_version=12
+arch=x86_64
+systemd=yes
+memory=4120248320
+disk=5.3e+10
+cgroups=cpu memory pids
+image_file_system=ext4
+link=eth0 1500
+link_address=lo 127.0.0.1/8
+link_address=eth0 192.168.1.11/24
+route=default via 192.168.1.1 dev eth0
+route=192.168.1.0/24 dev eth0 proto kernel scope link src 192.168.1.11
+"""
+DUAL_STACK = {"pod_cidr": "10.244.0.0/16,fd00:10:244::/56", "service_cidr": "10.96.0.0/12,fd00:10:96::/112"}
+VXLAN = {"network": {"mode": "vxlan"}}
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Returns the errors and the warnings for a control-plane machine whose script also printed `lines`."""
+
+    def run(lines="", *, installed=False, adopted=False, variables=None, **settings):
+        hosts = {"control_plane": {"cp": "192.168.1.11"}, "workers": {"w": "192.168.1.12"}}
+        children = {
+            group: {"hosts": {name: {"ansible_host": address} for name, address in members.items()}}
+            for group, members in hosts.items()
+        }
+        path = tmp_path / "inventory.yml"
+        all_variables = {"kubeforge": settings, **(variables or {})}
+        path.write_text(yaml.safe_dump({"all": {"vars": all_variables, "children": children}}))
+        inventory = load.load(path)
+        fingerprint = identity.Fingerprint(id="", authorities=frozenset({"ca"} if installed else ()))
+        parsed = facts.parse(f"{SUITABLE}{lines}\nauthorities={'ca' if installed else ''}")
+        cached = {"cp": msgspec.json.decode(msgspec.json.encode(parsed), type=facts.Facts)}
+        return (
+            checks.problems(inventory, cached, fingerprint, is_adopted=adopted),
+            checks.warnings(inventory, cached, fingerprint),
+        )
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("lines", "settings", "expected"),
+    [
+        (
+            "link_address=bond0.7 10.100.0.5/24",
+            {},
+            "service_cidr 10.96.0.0/12 overlaps the network 10.100.0.0/24",
+        ),
+        (
+            "link_address=docker0 10.244.7.1/24",
+            {},
+            "pod_cidr 10.244.0.0/16 overlaps the network 10.244.7.0/24",
+        ),
+        ("link_address=eth1 10.128.0.5/9", {}, "the network 10.128.0.0/9 of eth1"),
+        ("route=10.100.0.0/16 via 192.168.1.1 dev eth0", {}, "the route to 10.100.0.0/16 via 192.168.1.1"),
+        ("route=10.244.0.0/16 via 192.168.1.1 dev eth0", {}, "the route to 10.244.0.0/16"),
+        ("route=10.100.3.4 dev tailscale0 table 52", {}, "the route to 10.100.3.4/32 via tailscale0"),
+        ("route=10.100.0.0/24 proto bird \\\tnexthop via inet6 fe80::1 dev eth0", {}, "0/24 via fe80::1"),
+        ("name_server=10.96.4.53", {}, "the name server 10.96.4.53"),
+        ("link_address=eth1 fd00:10:244:5::2/64", DUAL_STACK | VXLAN, "the network fd00:10:244:5::/64"),
+        ("", {"dns": {"upstream_servers": ["10.100.0.53:5353"]}}, "10.100.0.53 in dns.upstream_servers"),
+        ("", {"http_proxy": {"url": "http://10.100.0.8:3128"}}, "10.100.0.8 in http_proxy"),
+        ("", {"api": {"host": "10.100.0.9"}}, "10.100.0.9 in api.host"),
+        ("", {"registries": {"10.244.0.9:5000": {"insecure": True}}}, "10.244.0.9 in registries"),
+    ],
+)
+def test_cidr_overlap_stops_only_a_new_cluster_and_the_suggestion_passes(check, lines, settings, expected):
+    [error], _ = check(lines, **settings)
+    assert expected in error
+    name, value = re.search(r"set (\w+) to .* such as (\S+)$", error).groups()
+    assert check(lines, **settings | {name: value}) == ([], [])
+
+    errors, [warning] = check(lines, installed=True, **settings)
+    assert not errors and expected in warning
+    assert check(lines, adopted=True, **settings)[0] == []
+
+
+def test_cidr_suggestions_avoid_each_other_and_summary_routes(check):
+    errors, _ = check(
+        "link_address=eth1 10.100.0.5/24\nlink_address=eth2 10.244.0.5/24\n"
+        "route=10.0.0.0/8 via 192.168.1.1 dev eth0\nlink_address=br0 172.20.0.1/16"
+    )
+    assert [error.split()[-1] for error in errors] == ["172.21.0.0/16", "172.22.0.0/16"]
+
+
+@pytest.mark.parametrize(
+    ("lines", "settings"),
+    [
+        ("route=10.192.0.0/10 via 192.168.1.1 dev eth0", {}),
+        ("route=10.96.0.0/12 dev eth0 scope link", {}),
+        ("", {"dns": {"stub_domains": {"consul": ["10.96.0.53"]}}}),
+    ],
+)
+def test_summary_route_or_possible_cluster_ip_only_warns_before_the_installation(check, lines, settings):
+    errors, [warning] = check(lines, **settings)
+    assert not errors and "if hosts outside the cluster have addresses in" in warning
+    assert check(lines, installed=True, **settings) == ([], [])
+
+
+@pytest.mark.parametrize("installed", [False, True])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "route=0.0.0.0/1 dev tun0\nroute=default via 192.168.2.1 dev eth1 metric 200",
+        "link_address=cni0 10.244.0.1/24\nroute=10.244.0.0/24 dev cni0 proto kernel",
+        "link_address=kube-ipvs0 10.96.0.1/32\nname_server=10.96.0.10",
+        f"link_address={pod_routes.VXLAN_DEVICE} 10.244.0.0/32",
+        f"link_address={wireguard.DEVICE} 10.244.0.0/32",
+        f"route=10.244.9.0/24 via 192.168.1.99 dev eth0 proto {pod_routes.PROTOCOL}",
+        f"route=10.96.0.0/12 via 192.168.1.1 dev eth0 proto {service_cidr_routes.PROTOCOL}",
+        "route=10.244.1.0/24 via 192.168.1.12 dev eth0",
+        "link_address=cilium_host 10.244.0.7/32\nroute=10.244.3.9 dev cali12ab scope link",
+    ],
+)
+def test_default_routes_and_the_clusters_own_networks_are_no_overlaps(check, lines, installed):
+    assert check(lines, installed=installed) == ([], [])
+
+
+def test_routes_of_an_installed_cni_plugin_are_no_overlaps(check):
+    lines = "route=blackhole 10.244.5.64/26 proto bird\nroute=10.244.9.0/24 via 192.168.7.7 dev eth1"
+    assert check(lines, installed=True, network={"plugin": "calico"}) == ([], [])
+    assert check("link_address=eth1 10.244.0.5/24", network={"plugin": "none"}) == ([], [])
+
+
+@pytest.mark.parametrize("kind", ["overlay", "nfs4", "fuse.sshfs", "xfs ftype=0", "zfs 2.1.11-1"])
+def test_file_system_without_overlayfs_support_is_rejected(check, kind):
+    lines = f"image_file_system={kind}"
+    [error], _ = check(lines)
+    assert f"/var/lib/containerd is on {kind}, which overlayfs cannot use" in error
+    assert check(lines, installed=True) == ([], [error])
+    assert check(
+        lines, container_runtime={"endpoint": "unix:///run/crio/crio.sock"}, images={"test": "r.example/sh:1"}
+    ) == ([], [])
+
+
+@pytest.mark.parametrize("kind", ["btrfs", "xfs", "zfs 2.2.2-0ubuntu9", "zfs", ""])
+def test_suitable_or_unknown_file_system_passes(check, kind):
+    assert check(f"image_file_system={kind}") == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("network", "overhead"),
+    [
+        ({}, 0),
+        ({"mode": "vxlan"}, pod_routes.vxlan_overhead("192.168.1.11")),
+        ({"encryption": "wireguard"}, wireguard.overhead_bytes("192.168.1.11")),
+        ({"encryption": "ipsec"}, ipsec.overhead_bytes("192.168.1.11")),
+        ({"mode": "vxlan", "plugin": "flannel"}, 50),
+        ({"mode": "vxlan", "plugin": "cilium"}, 0),
+    ],
+)
+def test_mtu_must_fit_the_interface_with_the_tunnels_headers(check, network, overhead):
+    assert check(network=network | {"mtu": 1500 - overhead}) == ([], [])
+    [error], _ = check(network=network | {"mtu": 1501 - overhead})
+    assert f"set network.mtu to {1500 - overhead} or less" in error
+
+
+def test_installed_cluster_may_keep_too_large_an_mtu_but_not_change_to_one(check):
+    [error], _ = check("pod_mtu=1400", installed=True, network={"mtu": 9000})
+    assert check("pod_mtu=9000", installed=True, network={"mtu": 9000}) == ([], [error])
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [("uid=1000\nsudo_requires_tty=yes", "`Defaults:ops !requiretty`"), ("overlayfs=no", "has no overlayfs")],
+)
+def test_requiretty_and_a_kernel_without_overlayfs_are_named(check, lines, expected):
+    [error], _ = check(lines, variables={"ansible_user": "ops"})
+    assert expected in error
+
+
+def test_ubuntu_26_04_is_accepted_with_warnings(check):
+    lines = "os=ubuntu\nos_version=26.04\nsudo_rs=yes"
+    untested = ([], ["cp: KubeForge has not been tested on ubuntu 26.04"])
+    assert check(lines) == untested
+    variables = {"ansible_user": "ops", "ansible_become_password": "secret"}
+    assert "sudo-rs" in check(lines, variables=variables)[1][1]
+    assert check(lines, variables=variables | {"ansible_become_exe": "sudo.ws"}) == untested
