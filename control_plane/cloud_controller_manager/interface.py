@@ -9,8 +9,8 @@ Source: k8s.io/cloud-provider/cloud.go.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Literal, Protocol
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Literal, Protocol, runtime_checkable
 
 import msgspec
 
@@ -95,6 +95,22 @@ class Ingress(msgspec.Struct, frozen=True, kw_only=True):
     hostname: str = ""
     ip_mode: Literal["", "VIP", "Proxy"] = ""
     ports: tuple[Mapping[str, object], ...] = ()
+
+
+class AddressWithdrawn(CloudError):
+    """A sync failed, and the Service's status has an address that it may no longer use."""
+
+    def __init__(self, cause: CloudError, remaining: tuple[Ingress, ...]) -> None:
+        super().__init__(str(cause), retry_after=cause.retry_after)
+        self.remaining = remaining
+
+
+@runtime_checkable
+class WarnsAboutAnnotations(Protocol):
+    """Load balancers that report the annotations which they do not honor."""
+
+    def annotation_warnings(self, service: Object) -> Iterator[tuple[str, str]]:
+        """Yields the reason and message of each Event."""
 
 
 class LoadBalancers(Protocol):

@@ -18,9 +18,11 @@ from control_plane.client.controller import Controller
 from control_plane.cloud_controller_manager.context import CloudContext
 from control_plane.cloud_controller_manager.controllers.node import taints_of
 from control_plane.cloud_controller_manager.interface import (
+    AddressWithdrawn,
     CloudError,
     Ingress,
     LoadBalancers,
+    WarnsAboutAnnotations,
     has_foreign_provider_id,
 )
 
@@ -229,7 +231,16 @@ class ServiceController:
         else:
             self._recorder.event(service, "Normal", "EnsuringLoadBalancer", "Ensuring load balancer")
             await self._set_finalizer(service, enabled=True)
-            ingress = await self._load_balancers.ensure_load_balancer(self._cluster_name, service, nodes)
+            if isinstance(self._load_balancers, WarnsAboutAnnotations):
+                for reason, message in self._load_balancers.annotation_warnings(service):
+                    self._recorder.event(service, "Warning", reason, message)
+            # A sync that fails may have changed something, so undoing the edit must sync again.
+            self._last_synced_by_uid.pop(meta.uid_of(service), None)
+            try:
+                ingress = await self._load_balancers.ensure_load_balancer(self._cluster_name, service, nodes)
+            except AddressWithdrawn as error:
+                await self._set_status(service, load_balancer_status(error.remaining))
+                raise
             await self._set_status(service, load_balancer_status(ingress))
             self._recorder.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer")
         self._last_synced_by_uid[meta.uid_of(service)] = sync_state

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.dev.check import documents, findings, ingresses, server, sources
+from kubeforge.dev.check import documents, findings, ingresses, server, services, sources
 from kubeforge.dev.check.model import Finding, Report
 
 #: The exit code for manifests with errors; see `errors`.
@@ -33,9 +33,8 @@ def check(paths: Sequence[Path]) -> Report:
         responses = asyncio.run(server.submit_manifests(kubeconfig, manifests)) if manifests else []
     for manifest, response in zip(manifests, responses, strict=True):
         all_findings += findings.findings_for(manifest, response)
-    all_findings += ingresses.ingress_findings(
-        [item for item, result in zip(manifests, responses, strict=True) if not result.error]
-    )
+    valid = [item for item, result in zip(manifests, responses, strict=True) if not result.error]
+    all_findings += (*ingresses.ingress_findings(valid), *services.service_findings(valid))
     path_order = {
         path: index for index, path in enumerate(dict.fromkeys(finding.path for finding in all_findings))
     }

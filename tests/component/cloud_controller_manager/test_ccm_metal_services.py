@@ -167,3 +167,32 @@ async def test_up_releases_services_once_the_manager_is_removed(cluster: Cluster
     assert await cluster.address("one") == ""
     await cluster.client.delete(SERVICES, "one", "default")
     assert await cluster.is_deleted("one")
+
+
+async def test_shared_address_is_withdrawn_from_a_service_that_changes_its_key(cluster: Cluster) -> None:
+    key, address = "metallb.io/allow-shared-ip", "198.51.100.2"
+    annotations = {"metallb.io/loadBalancerIPs": address, key: "dns", "kube-vip.io/egress": "true"}
+    with cluster.running_manager():
+        for protocol in ("tcp", "udp"):
+            await cluster.create(protocol, annotations, ports=[{"port": 53, "protocol": protocol.upper()}])
+            await wait_for_address(cluster, protocol, address)
+        await eventually(lambda: cluster.has_event("tcp", "ignored: kube-vip.io/egress"), "the warning")
+        for value, expected in (("other", ""), ("dns", address)):
+            await cluster.client.patch(
+                SERVICES, "udp", {"metadata": {"annotations": {key: value}}}, "default"
+            )
+            await wait_for_address(cluster, "udp", expected)
+            assert await cluster.address("tcp") == address
+
+
+async def test_service_from_before_the_upgrade_keeps_its_address_and_gets_an_event(cluster: Cluster) -> None:
+    await cluster.create("old", {"metallb.io/address-pool": "special"})
+    status = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.101", "ipMode": "VIP"}]}}}
+    await cluster.client.patch(SERVICES, "old", status, "default", subresource="status")
+    with cluster.running_manager():
+        await eventually(lambda: cluster.has_event("old", "keeps 192.0.2.101"), "the warning")
+        await eventually(lambda: cluster.has_event("old", "Ensured load balancer"), "the sync")
+        assert await cluster.address("old") == "192.0.2.101"
+        change = {"metadata": {"annotations": {"kubeforge.io/address-pool": "special"}}}
+        await cluster.client.patch(SERVICES, "old", change, "default")
+        await wait_for_address(cluster, "old", "198.51.100.1")

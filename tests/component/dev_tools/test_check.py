@@ -331,3 +331,16 @@ def test_manifest_with_cr_line_ends_is_checked(tmp_path: Path) -> None:
     text = f"# A comment.\n{document % 'good'}---\n{document % 'BAD'}"
     (tmp_path / "maps.yaml").write_bytes(text.replace("\n", "\r").encode())
     assert [finding.line for finding in run.check([tmp_path]).findings] == [8]
+
+
+def test_service_annotations_and_classes_of_other_load_balancers_are_warnings(tmp_path: Path) -> None:
+    (tmp_path / "service.yaml").write_text(
+        "apiVersion: v1\nkind: Service\nmetadata:\n  name: dns\n"
+        "  annotations: {metallb.io/allow-shared-ip: dns, kube-vip.io/egress: 'true'}\n"
+        "spec:\n  type: LoadBalancer\n  loadBalancerClass: purelb.io/purelb\n  ports: [{port: 53}]\n"
+    )
+    result = run.check([tmp_path])
+    annotations, service_class = result.findings
+    assert not result.error_count and (annotations.line, service_class.line) == (5, 8)
+    assert annotations.message.endswith("ignored: kube-vip.io/egress")
+    assert "purelb.io/purelb gets no address" in service_class.message

@@ -1,6 +1,9 @@
 """Allocates LoadBalancer IPs in memory, and restores allocations from the Services' status.
 
-Addresses are not shared. A Service that requests one that is in use gets an error.
+A Service that requests an address that is in use gets an error, unless it can share it.
+
+Earlier releases ignored the annotations of other load balancers. An upgrade must not move an address that
+clients use, so those that a restored address contradicts are postponed until they change.
 """
 
 from __future__ import annotations
@@ -10,14 +13,15 @@ from collections.abc import Sequence
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import load_balancer_annotations, meta
 from control_plane.api.address_ranges import format_address
+from control_plane.api.load_balancer_annotations import Sharing
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.metal.config import Pool
 
-POOL_ANNOTATION = "kubeforge.io/address-pool"
-ADDRESSES_ANNOTATION = "kubeforge.io/load-balancer-ips"
+POOL_ANNOTATION = load_balancer_annotations.POOL
+ADDRESSES_ANNOTATION = load_balancer_annotations.ADDRESSES
 #: Waiting Services poll, because they get no event when an address is released.
 _RETRY_SECONDS = 10.0
 
@@ -27,6 +31,7 @@ class AddressRequest(msgspec.Struct, frozen=True):
 
     address: int | None = None
     pool: str = ""
+    is_third_party_pool: bool = False
 
 
 def parse_address_request(service: Object, *, ipv6: bool = False) -> AddressRequest:
@@ -36,11 +41,15 @@ def parse_address_request(service: Object, *, ipv6: bool = False) -> AddressRequ
     """
     spec = service.get("spec") or {}
     service_annotations = meta.annotations_of(service)
+    own_addresses = load_balancer_annotations.values_of(service_annotations, ((ADDRESSES_ANNOTATION,),))
+    address_annotations = own_addresses or load_balancer_annotations.values_of(
+        service_annotations, load_balancer_annotations.THIRD_PARTY_ADDRESSES
+    )
     address_by_source = {
         source: text.strip()
         for source, text in (
             ("spec.loadBalancerIP", spec.get("loadBalancerIP") or ""),
-            (f"annotation {ADDRESSES_ANNOTATION}", service_annotations.get(ADDRESSES_ANNOTATION) or ""),
+            *((f"annotation {name}", value) for name, value in address_annotations.items()),
         )
         if text.strip()
     }
@@ -56,7 +65,15 @@ def parse_address_request(service: Object, *, ipv6: bool = False) -> AddressRequ
         addresses |= family_ips
     if len(addresses) > 1:
         raise CloudError(f"{' and '.join(address_by_source)} name different addresses")
-    return AddressRequest(next(iter(addresses), None), service_annotations.get(POOL_ANNOTATION) or "")
+    address, own_pool = next(iter(addresses), None), service_annotations.get(POOL_ANNOTATION) or ""
+    if own_pool or (own_addresses and address is not None):
+        return AddressRequest(address, own_pool)
+    pools = load_balancer_annotations.values_of(
+        service_annotations, load_balancer_annotations.THIRD_PARTY_POOLS
+    )
+    if len(set(pools.values())) > 1:
+        raise CloudError(f"the annotations {' and '.join(pools)} name different pools")
+    return AddressRequest(address, next(iter(pools.values()), ""), is_third_party_pool=bool(pools))
 
 
 class Addresses:
@@ -65,6 +82,7 @@ class Addresses:
     def __init__(self, pools: Sequence[Pool]) -> None:
         self._ipv4_allocator = Allocator(pools)
         self._ipv6_allocator = Allocator(pools, ipv6=True)
+        self._postponed_by_uid: dict[str, dict[str, str]] = {}
 
     def _allocators_by_family(self, service: Object) -> dict[str, Allocator]:
         """Returns the allocators, with the Service's primary family first."""
@@ -80,12 +98,44 @@ class Addresses:
     def restore_allocations(self, services: Sequence[Object]) -> None:
         self._ipv4_allocator.restore_allocations(services)
         self._ipv6_allocator.restore_allocations(services)
+        for service in services:
+            requests = load_balancer_annotations.third_party_requests(meta.annotations_of(service))
+            if requests and self._would_move(service):
+                self._postponed_by_uid[meta.uid_of(service)] = requests
+
+    def _would_move(self, service: Object) -> bool:
+        return any(
+            allocator.would_move(service) for allocator in self._allocators_by_family(service).values()
+        )
+
+    def postponed_annotations(self, service: Object) -> list[str]:
+        """Returns the annotations that are ignored so that the Service keeps its restored address."""
+        requests = load_balancer_annotations.third_party_requests(meta.annotations_of(service))
+        is_postponed = requests == self._postponed_by_uid.get(meta.uid_of(service))
+        return sorted(requests) if is_postponed and self._would_move(service) else []
+
+    def has_address_of_another(self, service: Object) -> bool:
+        """Returns whether the Service's status has an address that only other Services may use."""
+        allocators = self._allocators_by_family(service).values()
+        return any(allocator.has_address_of_another(service) for allocator in allocators)
+
+    def _without_postponed_annotations(self, service: Object) -> Object:
+        postponed = self.postponed_annotations(service)
+        if not postponed:
+            self._postponed_by_uid.pop(meta.uid_of(service), None)
+            return service
+        kept = {name: value for name, value in meta.annotations_of(service).items() if name not in postponed}
+        return {**service, "metadata": {**service["metadata"], "annotations": kept}}
 
     def allocate(self, service: Object) -> tuple[str, ...]:
         """Allocates one address per IP family. A family without a pool is skipped unless it is required.
 
         Raises: CloudError.
         """
+        # First, so that an invalid request does not leave a Service on an address that it cannot share.
+        self._ipv4_allocator.update_sharing(service)
+        self._ipv6_allocator.update_sharing(service)
+        service = self._without_postponed_annotations(service)
         ip_families = _ip_families(service)
         requires_dual_stack = (service.get("spec") or {}).get("ipFamilyPolicy") == "RequireDualStack"
         allocators = self._allocators_by_family(service)
@@ -115,6 +165,7 @@ class Addresses:
     def release(self, service: Object) -> None:
         self._ipv4_allocator.release(service)
         self._ipv6_allocator.release(service)
+        self._postponed_by_uid.pop(meta.uid_of(service), None)
 
 
 def _ip_families(service: Object) -> list[str]:
@@ -130,7 +181,8 @@ class Allocator:
         family_pools = (pool.for_family(ipv6=ipv6) for pool in pools)
         self._pools = tuple(pool for pool in family_pools if pool.ranges)
         self._address_by_service_uid: dict[str, int] = {}
-        self._service_by_address: dict[int, tuple[str, str]] = {}
+        self._users_by_address: dict[int, dict[str, tuple[str, Sharing]]] = {}
+        """The name and sharing rules of each Service on an address, by UID."""
 
     @property
     def has_addresses(self) -> bool:
@@ -138,7 +190,7 @@ class Allocator:
 
     def applies_to_service(self, service: Object) -> bool:
         """Returns whether the Service requests, may keep or may be assigned an address of this family."""
-        request = parse_address_request(service, ipv6=self._is_ipv6)
+        request = self._request_of(service)
         if request.address is not None:
             return True
         if request.pool:
@@ -154,33 +206,51 @@ class Allocator:
     def restore_allocations(self, services: Sequence[Object]) -> None:
         """Restores allocations from status. The older Service wins; addresses outside pools are dropped."""
         for service in sorted(services, key=_creation_order_key):
-            ingress = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
-            for entry in ingress:
-                address = _parse_address(entry.get("ip"))
-                if address is not None and self._is_address_free(address):
+            for address in _status_addresses(service):
+                if any(address in pool for pool in self._pools) and not self._conflict(service, address):
                     self._assign_address(service, address)
                     break
+
+    def would_move(self, service: Object) -> bool:
+        """Returns whether the Service has an address that does not satisfy its request."""
+        address = self._address_by_service_uid.get(meta.uid_of(service))
+        try:
+            request = self._request_of(service)
+            self._requested_pools(request)
+            return address is not None and not self._satisfies(address, request)
+        except CloudError:
+            return address is not None
+
+    def has_address_of_another(self, service: Object) -> bool:
+        own_address = self._address_by_service_uid.get(meta.uid_of(service))
+        return any(
+            address != own_address and address in self._users_by_address
+            for address in _status_addresses(service)
+        )
+
+    def update_sharing(self, service: Object) -> None:
+        """Records the Service's ports and key. It loses a shared address if they now conflict."""
+        address = self._address_by_service_uid.get(meta.uid_of(service))
+        if address is not None:
+            self.release(service)
+            if not self._conflict(service, address):
+                self._assign_address(service, address)
 
     def allocate(self, service: Object) -> str:
         """Returns the Service's address, keeping the current one if it still satisfies the request.
 
         Raises: CloudError.
         """
-        request = parse_address_request(service, ipv6=self._is_ipv6)
+        self.update_sharing(service)
+        request = self._request_of(service)
         pools = self._requested_pools(request)
         current_address = self._address_by_service_uid.get(meta.uid_of(service))
-        if current_address is not None and (
-            current_address == request.address
-            or (
-                request.address is None
-                and any(current_address in pool for pool in self._retainable_pools(request))
-            )
-        ):
+        if current_address is not None and self._satisfies(current_address, request):
             return format_address(current_address)
         address = (
             self._check_requested_address(service, request)
             if request.address is not None
-            else self._next_free_address(pools)
+            else self._shareable_address(service, pools) or self._next_free_address(pools)
         )
         self.release(service)
         self._assign_address(service, address)
@@ -189,19 +259,49 @@ class Allocator:
     def release(self, service: Object) -> None:
         address = self._address_by_service_uid.pop(meta.uid_of(service), None)
         if address is not None:
-            del self._service_by_address[address]
+            del self._users_by_address[address][meta.uid_of(service)]
+            if not self._users_by_address[address]:
+                del self._users_by_address[address]
 
     # --
+
+    def _request_of(self, service: Object) -> AddressRequest:
+        request = parse_address_request(service, ipv6=self._is_ipv6)
+        # An address says all that is needed, even if its pool had another name in the previous cluster.
+        if (
+            request.address is not None
+            and request.is_third_party_pool
+            and request.pool not in self._pool_names
+        ):
+            return AddressRequest(request.address)
+        return request
+
+    def _satisfies(self, address: int, request: AddressRequest) -> bool:
+        if request.address is not None:
+            return request.address == address
+        return any(address in pool for pool in self._retainable_pools(request))
 
     def _assign_address(self, service: Object, address: int) -> None:
         uid = meta.uid_of(service)
         if uid in self._address_by_service_uid:
             return
         self._address_by_service_uid[uid] = address
-        self._service_by_address[address] = (uid, str(meta.key_of(service)))
+        user = (str(meta.key_of(service)), load_balancer_annotations.sharing_of(service))
+        self._users_by_address.setdefault(address, {})[uid] = user
 
-    def _is_address_free(self, address: int) -> bool:
-        return address not in self._service_by_address and any(address in pool for pool in self._pools)
+    def _conflict(self, service: Object, address: int) -> str:
+        """Returns why other Services keep this one from using an address, or ""."""
+        sharing = load_balancer_annotations.sharing_of(service)
+        for uid, (name, other) in self._users_by_address.get(address, {}).items():
+            if uid != meta.uid_of(service) and (reason := sharing.conflict_with(other)):
+                return f"in use by Service {name}; addresses are not shared {reason}"
+        return ""
+
+    def _shareable_address(self, service: Object, pools: Sequence[Pool]) -> int | None:
+        if not load_balancer_annotations.sharing_of(service).key:
+            return None
+        in_pools = (address for address in self._users_by_address if any(address in pool for pool in pools))
+        return min((address for address in in_pools if not self._conflict(service, address)), default=None)
 
     def _retainable_pools(self, request: AddressRequest) -> tuple[Pool, ...]:
         """Returns the pools in which a Service may keep its address. autoAssign affects only new ones."""
@@ -230,12 +330,9 @@ class Allocator:
         if not any(address in pool for pool in self._requested_pools(request)):
             scope = f"pool {request.pool}" if request.pool else "any pool"
             raise CloudError(f"the address {format_address(address)} is not in {scope}")
-        uid, name = self._service_by_address.get(address, ("", ""))
-        if uid and uid != meta.uid_of(service):
+        if conflict := self._conflict(service, address):
             raise CloudError(
-                f"the address {format_address(address)} is in "
-                f"use by Service {name}; addresses are not shared",
-                retry_after=_RETRY_SECONDS,
+                f"the address {format_address(address)} is {conflict}", retry_after=_RETRY_SECONDS
             )
         return address
 
@@ -244,10 +341,15 @@ class Allocator:
             raise CloudError("no pool assigns addresses automatically; name a pool or an address")
         for pool in pools:
             for address in pool:
-                if address not in self._service_by_address:
+                if address not in self._users_by_address:
                     return address
         description = " and ".join(f"{pool.name} (all {len(pool)} in use)" for pool in pools)
         raise CloudError(f"no address is left in pool {description}", retry_after=_RETRY_SECONDS)
+
+
+def _status_addresses(service: Object) -> list[int]:
+    ingress = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
+    return [address for entry in ingress if (address := _parse_address(entry.get("ip"))) is not None]
 
 
 def _parse_address(text: str | None) -> int | None:

@@ -6,14 +6,22 @@ affinity and the external traffic policy.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+from control_plane.api import load_balancer_annotations, meta
 from control_plane.api.meta import Object
-from control_plane.cloud_controller_manager.interface import Ingress, Instances, LoadBalancers, Routes
+from control_plane.cloud_controller_manager.interface import (
+    AddressWithdrawn,
+    CloudError,
+    Ingress,
+    Instances,
+    LoadBalancers,
+    Routes,
+)
 from control_plane.cloud_controller_manager.providers.metal import config
 from control_plane.cloud_controller_manager.providers.metal.allocation import Addresses
 
-CLASS = "kubeforge.io/metal"
+CLASS = load_balancer_annotations.CLASS
 
 
 class MetalLoadBalancers:
@@ -33,7 +41,26 @@ class MetalLoadBalancers:
     async def ensure_load_balancer(
         self, cluster: str, service: Object, nodes: Sequence[Object]
     ) -> tuple[Ingress, ...]:
-        return _ingresses(self._address_allocator.allocate(service))
+        allocator = self._address_allocator
+        try:
+            return _ingresses(allocator.allocate(service))
+        except CloudError as error:
+            if allocator.has_address_of_another(service):
+                raise AddressWithdrawn(error, _ingresses(allocator.addresses_of(service))) from error
+            raise
+
+    def annotation_warnings(self, service: Object) -> Iterator[tuple[str, str]]:
+        if names := load_balancer_annotations.unsupported(meta.annotations_of(service)):
+            yield "UnsupportedAnnotation", f"these annotations are ignored: {', '.join(names)}"
+        if names := self._address_allocator.postponed_annotations(service):
+            addresses = " and ".join(self._address_allocator.addresses_of(service))
+            message = (
+                f"the Service keeps {addresses}, which it already had, although {' and '.join(names)} "
+                f"requests another address; to move it, set the annotation "
+                f"{load_balancer_annotations.ADDRESSES} "
+                f"or {load_balancer_annotations.POOL}, or recreate the Service"
+            )
+            yield "AddressKept", message
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
         """Does nothing, because the nodes decide among themselves which one announces an address."""

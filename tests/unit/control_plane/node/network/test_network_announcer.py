@@ -161,3 +161,19 @@ async def test_keepalived_without_vip_guard_is_restarted_once_after_upgrade(mach
     assert await machine.reconcile() == ["daemon-reload", "restart"]
     assert json.loads(machine.file(vrrp.GUARD_CONFIG_NAME))["witnesses"] == ["192.0.2.1", "192.0.2.2"]
     assert await machine.reconcile() == []
+
+
+def test_shared_address_is_announced_once_and_until_its_last_service_is_deleted() -> None:
+    settings = vrrp.Settings(ranges=address_ranges.parse_all(["192.0.2.100-192.0.2.109"]), first_id=100)
+    tcp, udp = (
+        {
+            "metadata": {"name": name, "namespace": "default", "uid": name},
+            "spec": {"type": "LoadBalancer"},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.101"}]}},
+        }
+        for name in ("tcp", "udp")
+    )
+    expected = (vrrp.Announcement(address="192.0.2.101", router_id=101),)
+    assert vrrp.build_announcements([tcp, udp], {}, settings) == expected
+    tcp["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    assert vrrp.build_announcements([tcp, udp], {}, settings) == expected
