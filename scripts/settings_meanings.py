@@ -288,6 +288,16 @@ SECTIONS = (
                 "Whether backends can be [ExternalName Services](ingress-nginx.md#externalname-services). "
                 "If unset, only those of the classes `nginx` and `gateway.classes` can."
             ),
+            "gateway.shared_client_cas": (
+                "The Secrets, as `namespace/name`, that `auth-tls-secret` can name from any namespace."
+            ),
+            "gateway.trusted_proxies": (
+                "The addresses and CIDRs of [proxies](ingress.md#behind-another-proxy) whose "
+                "`X-Forwarded-For` and `X-Forwarded-Proto` headers are used."
+            ),
+            "gateway.proxy_protocol_sources": (
+                "The addresses and CIDRs of load balancers that must send a PROXY protocol header."
+            ),
             "gateway.access_log": "Logs each request to the journal of the unit `gateway-haproxy`.",
         },
         text=(

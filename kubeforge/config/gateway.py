@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import datetime
+import ipaddress
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Annotated
 
 import msgspec
 
+from control_plane.lib.gateway import trusted_proxies
+
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+_PROXY_LISTS = ("trusted_proxies", "proxy_protocol_sources")
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,6 +32,9 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     classes: tuple[str, ...] = ()
     default_certificate: str = ""
     external_names: bool | None = None
+    shared_client_cas: tuple[str, ...] = ()
+    trusted_proxies: tuple[str, ...] = ()
+    proxy_protocol_sources: tuple[str, ...] = ()
 
     @property
     def class_annotations(self) -> dict[str, str]:
@@ -37,21 +44,64 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
             "kubeforge.io/also-serves": ",".join(names),
             "kubeforge.io/default-certificate": self.default_certificate,
             "kubeforge.io/external-names": {True: "true", False: "false", None: ""}[self.external_names],
+            "kubeforge.io/shared-client-cas": ",".join(self.shared_client_cas),
         }
         return {key: value for key, value in annotations.items() if value}
 
 
-def validate_settings(settings: GatewaySettings) -> Iterator[tuple[str, str]]:
-    """Yield each error with its key below `gateway`."""
-    for name in ("nginx_class", "classes", "default_certificate", "external_names"):
+def validate_settings(
+    settings: GatewaySettings, clients: Mapping[str, str] | None = None
+) -> Iterator[tuple[str, str]]:
+    """Yield each error with its key below `gateway`.
+
+    `clients` has the addresses and CIDRs from which the cluster itself connects, by description.
+    """
+    for name in (
+        "nginx_class",
+        "classes",
+        "default_certificate",
+        "external_names",
+        "shared_client_cas",
+        *_PROXY_LISTS,
+    ):
         if getattr(settings, name) and not settings.enabled:
             yield name, "requires gateway.enabled: true; set that, or remove this"
     for name in settings.classes:
         if not _NAME.fullmatch(name):
             yield "classes", f"{name!r} is not the name of an IngressClass; write one such as internal"
-    parts = settings.default_certificate.split("/")
-    if settings.default_certificate and not (len(parts) == 2 and all(map(_NAME.fullmatch, parts))):
+    if settings.default_certificate and not _is_secret_name(settings.default_certificate):
         yield "default_certificate", "expected a TLS Secret as namespace/name, such as cert-manager/wildcard"
+    for name in settings.shared_client_cas:
+        if not _is_secret_name(name):
+            yield "shared_client_cas", f"{name!r} is not a Secret as namespace/name, such as pki/client-ca"
+    for name in _PROXY_LISTS:
+        direct_clients = clients if clients and name == "proxy_protocol_sources" else {}
+        for text in getattr(settings, name):
+            if problem := _proxy_range_problem(text, direct_clients):
+                yield name, problem
+
+
+def _is_secret_name(text: str) -> bool:
+    parts = text.split("/")
+    return len(parts) == 2 and all(map(_NAME.fullmatch, parts))
+
+
+def _proxy_range_problem(text: str, direct_clients: Mapping[str, str]) -> str:
+    try:
+        network = trusted_proxies.parse_range(text)
+    except ValueError as error:
+        return str(error)
+    for description, address in direct_clients.items():
+        try:
+            overlaps = network.overlaps(ipaddress.ip_network(address))
+        except ValueError:
+            continue  # A machine has a host name, or no address yet.
+        if overlaps:
+            return (
+                f"{text} overlaps {description} ({address}), whose connections have no PROXY header and "
+                "would be closed; list only the load balancers"
+            )
+    return ""
 
 
 PORTS = (80, 443)

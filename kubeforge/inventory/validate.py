@@ -111,7 +111,14 @@ def _validate_dns(inventory: model.Inventory) -> Problems:
 
 
 def _validate_gateway(inventory: model.Inventory) -> Problems:
-    for name, problem in gateway.validate_settings(inventory.settings.gateway):
+    clients = {
+        f"the IPv{network.version} range of pod_cidr": str(network)
+        for network in inventory.settings.pod_cidr.all_networks
+    }
+    for machine in (*inventory.control_plane, *inventory.workers):
+        clients[f"machine {machine.name}"] = machine.address
+        clients[f"the second address of machine {machine.name}"] = machine.second
+    for name, problem in gateway.validate_settings(inventory.settings.gateway, clients):
         yield _setting_path("gateway", name), problem
 
 

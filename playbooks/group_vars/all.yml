@@ -236,6 +236,8 @@ gateway_timeout: "{{ kubeforge_gateway.timeout | default(60) }}"
 gateway_max_connections: "{{ kubeforge_gateway.max_connections | default(8000) }}"
 gateway_max_header_kib: "{{ kubeforge_gateway.max_header_kib | default(32) }}"
 gateway_name_servers: ["{{ kubelet_cluster_dns }}"]
+gateway_trusted_proxies: "{{ kubeforge_gateway.trusted_proxies | default([]) }}"
+gateway_proxy_protocol_sources: "{{ kubeforge_gateway.proxy_protocol_sources | default([]) }}"
 gateway_access_log: "{{ kubeforge_gateway.access_log | default(true) }}"
 gateway_log_verbosity: "{{ kubeforge_log_verbosity }}"
 gateway_extra_flags: "{{ kubeforge_flags['gateway'] | default({}) }}"

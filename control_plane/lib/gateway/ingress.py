@@ -85,6 +85,7 @@ class _Planner:
         self._output = self._backend_builder.output
         self._certificate_selector = ingress_tls.Certificates(cluster.secrets, self._problems)
         self._class_settings = ingress_classes.read(cluster.classes)
+        self._backend_builder.host_options.shared_client_cas = self._class_settings.shared_client_cas
         if self._class_settings.default_certificate:
             self._certificate_selector.set_default_certificate(self._class_settings.default_certificate)
         self._passthrough_by_host: dict[str, tuple[Object, str]] = {}

@@ -101,7 +101,7 @@ class _Estimator:
             return budget.Demand(key_of(ingress), namespace, size, shared)
         if opts.client_tls:  # HAProxy loads the CA for each host.
             ca_bytes = budget.certificate_size(
-                self._secrets.get(ObjectKey(namespace, opts.client_tls.secret))
+                self._secrets.get(options.secret_key(opts.client_tls.secret, namespace))
             )
             size += ca_bytes * (len(ingress["spec"].get("rules") or ()) + len(opts.aliases))
         shared[namespace, _nginx_items(ingress)] = sizes.file_bytes

@@ -15,6 +15,8 @@ ALSO_SERVES = "kubeforge.io/also-serves"
 DEFAULT_CERTIFICATE = "kubeforge.io/default-certificate"
 #: ``true`` or ``false``: whether backends can be ExternalName Services. Unset, only in ``ALSO_SERVES``.
 EXTERNAL_NAMES = "kubeforge.io/external-names"
+#: The Secrets, as ``namespace/name`` and separated by commas, that any Ingress can use as its client CA.
+SHARED_CLIENT_CAS = "kubeforge.io/shared-client-cas"
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -25,6 +27,7 @@ class Classes(msgspec.Struct, frozen=True):
     default_certificate: ObjectKey | None
     external_names: frozenset[str]
     """The classes that can use ExternalName Services."""
+    shared_client_cas: frozenset[str] = frozenset()
 
 
 def read(classes: Iterable[Object]) -> Classes:
@@ -46,4 +49,5 @@ def read(classes: Iterable[Object]) -> Classes:
         {"true": class_names, "false": frozenset[str]()}.get(
             annotation_value(EXTERNAL_NAMES), replaced_classes
         ),
+        frozenset(annotation_value(SHARED_CLIENT_CAS).replace(",", " ").split()),
     )

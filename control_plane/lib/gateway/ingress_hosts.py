@@ -14,7 +14,7 @@ from control_plane.lib.gateway import certificate_validation
 from control_plane.lib.gateway.model import ANY, CABundle, content_hash
 from control_plane.lib.gateway.nginx import snippets
 from control_plane.lib.gateway.nginx.directives import NO_HOST_OPTIONS, HostOptions
-from control_plane.lib.gateway.nginx.options import Options
+from control_plane.lib.gateway.nginx.options import Options, secret_key
 
 
 class Hosts:
@@ -22,6 +22,8 @@ class Hosts:
 
     def __init__(self, secrets: Mapping[ObjectKey, Object]) -> None:
         self._secrets = secrets
+        self.shared_client_cas: frozenset[str] = frozenset()
+        """The Secrets, as ``namespace/name``, that other namespaces can use."""
         self._host_owners: dict[str, str] = {}
         self._options_by_host: dict[tuple[str, str], HostOptions] = {}
         self._loaded_cas: dict[ObjectKey, CABundle] = {}
@@ -64,7 +66,12 @@ class Hosts:
             self._options_by_host[namespace, host] = host_options
 
     def _load_client_ca(self, namespace: str, name: str) -> CABundle:
-        if (key := ObjectKey(namespace, name)) in self._loaded_cas:
+        if "/" in name and name not in self.shared_client_cas:
+            raise ValueError(
+                f"auth-tls-secret names the Secret {name} of another namespace; copy it to this namespace, "
+                "or list it in the setting gateway.shared_client_cas"
+            )
+        if (key := secret_key(name, namespace)) in self._loaded_cas:
             return self._loaded_cas[key]
         secret = self._secrets.get(key)
         if secret is None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
@@ -43,23 +43,33 @@ def ingress_class_name(ingress: Object) -> str:
     return str(spec.get("ingressClassName") or annotations_of(ingress).get(LEGACY_CLASS_ANNOTATION) or "")
 
 
-def referenced_secrets(ingress: Object) -> list[ObjectKey]:
+def referenced_secrets(ingress: Object, shared_client_cas: Container[str] = ()) -> list[ObjectKey]:
     """The Secrets with its certificates and passwords."""
     namespace = ingress["metadata"]["namespace"]
     tls = (ingress.get("spec") or {}).get("tls") or ()
     names = dict.fromkeys(entry["secretName"] for entry in tls if entry.get("secretName"))
+    shared = []
     for get_secret_name in (options.basic_auth_secret_name, options.client_ca_secret_name):
-        if name := get_secret_name(annotations_of(ingress), namespace):
+        name = get_secret_name(annotations_of(ingress), namespace)
+        if "/" in name and name in shared_client_cas:
+            shared.append(options.secret_key(name, namespace))
+        elif name and "/" not in name:
             names[name] = None
-    return [] if exceeded_limit(ingress) else [ObjectKey(namespace, name) for name in names]
+    return [] if exceeded_limit(ingress) else [ObjectKey(namespace, name) for name in names] + shared
 
 
 def all_secrets(ingresses: Iterable[Object], classes: Sequence[Object]) -> set[ObjectKey]:
     """The Secrets of this controller's Ingresses, and the default certificate."""
     managed = managed_ingresses(ingresses, classes)
     refusals = _over_secret_budget(managed)
-    keys = {key for item in managed if key_of(item) not in refusals for key in referenced_secrets(item)}
-    default = ingress_classes.read(classes).default_certificate
+    settings = ingress_classes.read(classes)
+    keys = {
+        key
+        for item in managed
+        if key_of(item) not in refusals
+        for key in referenced_secrets(item, settings.shared_client_cas)
+    }
+    default = settings.default_certificate
     return keys | {default} if default else keys
 
 

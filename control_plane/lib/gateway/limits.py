@@ -73,3 +73,6 @@ SNIPPET_DIRECTIVES: Final = 100
 REQUESTED_HEADER_BYTES: Final = 128 * 1024
 #: An error page has to fit into one of HAProxy's buffers.
 ERROR_PAGE_BYTES: Final = 100 * 1024
+
+#: Entries of X-Forwarded-For that are read from the right. HAProxy remembers the last ten.
+PROXY_HOPS: Final = 8

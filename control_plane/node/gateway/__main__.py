@@ -17,7 +17,7 @@ from control_plane.component_base import app, logs, subprocesses
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
-from control_plane.lib.gateway import limits
+from control_plane.lib.gateway import limits, trusted_proxies
 from control_plane.node.gateway import bind_lines, haproxy_config
 from control_plane.node.gateway.agent import Agent
 from control_plane.node.gateway.haproxy_process import Process
@@ -49,6 +49,8 @@ FLAG_SET = FlagSet(
             "max-header-kib", "int", limits.HEADER_BYTES >> 10, "maximum size of a message's headers, in KiB"
         ),
         Flag("name-servers", "strings", (), "name servers for auth-url (default: those of /etc/resolv.conf)"),
+        Flag("trusted-proxies", "strings", (), "CIDRs whose X-Forwarded-For and X-Forwarded-Proto are used"),
+        Flag("proxy-protocol-sources", "strings", (), "CIDRs that must send a PROXY protocol header"),
         Flag("access-log", "bool", True, "make HAProxy log each request"),
         Flag("state-dir", "string", "/var/lib/gateway", "directory for HAProxy's files"),
         Flag("run-dir", "string", "/run/gateway-haproxy", "directory for HAProxy's sockets"),
@@ -88,7 +90,16 @@ def settings_from_flags(values: Values) -> haproxy_config.Settings:
         access_log=values.get_bool("access-log"),
         ipv6=bind_lines.has_ipv6(),
         authorities=str(_SYSTEM_CA_BUNDLE) if _SYSTEM_CA_BUNDLE.exists() else "",
+        trusted_proxies=_proxy_ranges(values, "trusted-proxies"),
+        proxy_protocol_sources=_proxy_ranges(values, "proxy-protocol-sources"),
     )
+
+
+def _proxy_ranges(values: Values, flag: str) -> tuple[str, ...]:
+    try:
+        return tuple(str(trusted_proxies.parse_range(text)) for text in values.get_string_list(flag))
+    except ValueError as error:
+        raise UsageError(f"--{flag}: {error}") from error
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:

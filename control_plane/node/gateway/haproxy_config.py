@@ -13,7 +13,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.lib.gateway import budget, forwarded_headers, limits, mirrors, normalization
+from control_plane.lib.gateway import (
+    budget,
+    forwarded_headers,
+    limits,
+    mirrors,
+    normalization,
+    trusted_proxies,
+)
 from control_plane.lib.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
 from control_plane.lib.gateway.nginx import body_limit, paths, subrequests
 from control_plane.node.gateway import bind_lines, frontends, ingress_port
@@ -49,6 +56,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     has_filters: bool = True
     cluster_id: str = "cluster"
     """Tells this cluster's own requests from those of another cluster's gateway."""
+    trusted_proxies: tuple[str, ...] = ()
+    """The CIDRs whose X-Forwarded-For and X-Forwarded-Proto are believed."""
+    proxy_protocol_sources: tuple[str, ...] = ()
+    """The CIDRs whose connections start with a PROXY protocol header."""
 
 
 class Files(msgspec.Struct, frozen=True):
@@ -125,6 +136,12 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         },
     }
     common_files |= {name: _encode_map_file(lines) for name, lines in _annotation_files(plan).items()}
+    for name, networks in (
+        (trusted_proxies.TRUSTED_FILE, settings.trusted_proxies),
+        (trusted_proxies.PROXY_PROTOCOL_FILE, settings.proxy_protocol_sources),
+    ):
+        if networks:
+            common_files[name] = _encode_map_file(networks)
     if subrequests.is_used_by_backends(plan.backends):
         common_files[subrequests.SCRIPT] = subrequests.lua_script(
             settings.socket, settings.password_socket, settings.timeout
@@ -260,6 +277,7 @@ def _render_config(
     for port, scheme in ingress_ports.items():
         gateways = next((frontend for frontend in plan.frontends if frontend.port == port), None)
         bind_line = bind_lines.bind_line(settings.http, ipv6=settings.ipv6)
+        connection_rules = _connection_rules(settings)
         if scheme == "https":
             clients = gateways.clients if gateways else None
             tls_options = bind_lines.tls_bind_options(
@@ -268,12 +286,15 @@ def _render_config(
             bind_line = bind_lines.bind_line(settings.https, tls_options, ipv6=settings.ipv6)
             if ingress_port.passthrough_hosts(plan):
                 https_bind_line = bind_lines.bind_line(settings.https, ipv6=settings.ipv6)
-                yield from ingress_port.passthrough_frontend(https_bind_line, settings.socket)
+                yield from ingress_port.passthrough_frontend(
+                    https_bind_line, settings.socket, connection_rules
+                )
+                connection_rules = []
                 bind_line = (
                     f"bind {ingress_port.inner_socket_address(settings.socket)} "
                     f"mode 600 accept-proxy{tls_options}"
                 )
-        yield from ("", f"frontend {scheme}", f"    {bind_line}")
+        yield from ("", f"frontend {scheme}", f"    {bind_line}", *connection_rules)
         yield from _render_http_routing(plan, gateways, settings, scheme, port=port, ingresses=True)
     for frontend in plan.frontends:
         if frontend.port not in ingress_ports:
@@ -300,6 +321,10 @@ def _render_config(
         )
 
 
+def _connection_rules(settings: Settings) -> list[str]:
+    return [f"    {trusted_proxies.EXPECT_PROXY_PROTOCOL}"] if settings.proxy_protocol_sources else []
+
+
 def _render_gateway_frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[str]:
     """Renders a frontend that only Gateways use."""
     is_http = not frontends.is_stream_frontend(frontend)
@@ -310,6 +335,7 @@ def _render_gateway_frontend(plan: Plan, frontend: Frontend, settings: Settings)
         )
     yield from ("", f"frontend gateway-{frontend.port}")
     yield f"    {bind_lines.bind_line(f'*:{frontend.port}', tls_options, ipv6=settings.ipv6)}"
+    yield from _connection_rules(settings)
     if is_http:
         yield from _render_http_routing(
             plan, frontend, settings, frontend.protocol, port=frontend.public, ingresses=False
@@ -329,6 +355,8 @@ def _render_http_routing(
     """Renders HTTP routing: Ingresses with a host first, then Gateways, then catch-all Ingresses."""
     if settings.access_log:
         yield from ("    log global", "    option httplog")
+    if settings.trusted_proxies:
+        yield from (f"    {line}" for line in trusted_proxies.client_address_rules())
     yield "    acl has_backend var(txn.backend) -m found"
     yield from (f"    {line}" for line in normalization.frontend_rules())
     is_own = f"{{ req.hdr({normalization.LOOP_HEADER}) -m str {settings.cluster_id} }}"
@@ -350,6 +378,8 @@ def _render_http_routing(
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
     yield from (f"    {line}" for line in forwarded_headers.sanitizing_rules(scheme, port))
+    if settings.trusted_proxies:
+        yield from (f"    {line}" for line in trusted_proxies.offloaded_scheme_rules())
     if ingresses:
         yield _REQUEST_ID
     yield from _RETRIES.splitlines()
@@ -488,5 +518,5 @@ Source: RFC 9440, 2.2.
 
 _REDIRECT = (
     "    http-request redirect scheme https code 308 if { var(txn.site),map_str(secure.map) -m found }"
-    " !{ var(txn.backend),map_str(insecure.map) -m found }"
+    f" !{{ var(txn.backend),map_str(insecure.map) -m found }} !{trusted_proxies.IS_OFFLOADED}"
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from control_plane.lib.gateway import hosts, server_names
@@ -56,10 +56,10 @@ def inner_socket_address(admin: str) -> str:
     return f"unix@{Path(admin).with_name('https.sock')}"
 
 
-def passthrough_frontend(bind: str, admin: str) -> Iterator[str]:
+def passthrough_frontend(bind: str, admin: str, connection_rules: Sequence[str] = ()) -> Iterator[str]:
     """Yields a frontend that reads the server name, and hands the other connections on for decryption."""
     yield from _PASSTHROUGH.format(
-        bind=bind, hosts=PASSTHROUGH_MAP, socket=inner_socket_address(admin)
+        bind="\n".join((bind, *connection_rules)), hosts=PASSTHROUGH_MAP, socket=inner_socket_address(admin)
     ).splitlines()
 
 

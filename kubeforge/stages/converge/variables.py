@@ -262,6 +262,8 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
             "max_connections": settings.max_connections,
             "max_header_kib": settings.max_header_kib,
             "access_log": settings.access_log,
+            "trusted_proxies": list(settings.trusted_proxies),
+            "proxy_protocol_sources": list(settings.proxy_protocol_sources),
         }
     }
 

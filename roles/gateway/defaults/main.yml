@@ -9,3 +9,5 @@ gateway_extra_flags: {}
 gateway_program: /opt/kubeforge/venv/bin/gateway
 gateway_max_header_kib: 32
 gateway_name_servers: []
+gateway_trusted_proxies: []
+gateway_proxy_protocol_sources: []

@@ -34,6 +34,16 @@ argument_specs:
         type: list
         elements: str
         default: []
+      gateway_trusted_proxies:
+        description: The addresses and CIDRs of the proxies whose X-Forwarded-For and X-Forwarded-Proto headers are used.
+        type: list
+        elements: str
+        default: []
+      gateway_proxy_protocol_sources:
+        description: The addresses and CIDRs of the load balancers that send a PROXY protocol header.
+        type: list
+        elements: str
+        default: []
       gateway_access_log:
         description: Whether HAProxy logs each request.
         type: bool

@@ -6,7 +6,9 @@ __gateway_flags:
   max-connections: "{{ gateway_max_connections }}"
   max-header-kib: "{{ gateway_max_header_kib }}"
   name-servers: "{{ gateway_name_servers }}"
+  proxy-protocol-sources: "{{ gateway_proxy_protocol_sources }}"
   timeout: "{{ gateway_timeout }}s"
+  trusted-proxies: "{{ gateway_trusted_proxies }}"
   v: "{{ gateway_log_verbosity }}"
 __gateway_unit:
   description: Kubernetes gateway

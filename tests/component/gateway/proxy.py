@@ -42,6 +42,9 @@ class Proxy:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.pods = {name: Pod(name) for name in ("a", "b", "c")}
+        self.settings: dict[str, Any] = {}
+        """Further fields of ``haproxy_config.Settings``, for the next start."""
+        self.class_annotations: dict[str, str] = {}
         self._ports: dict[tuple[str, int], int] = {}
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -77,7 +80,12 @@ class Proxy:
             for namespace in {obj["metadata"]["namespace"] for obj in objects}
             for key, service in base.services.items()
         }
-        classes = ({"metadata": {"name": ingress.CLASS}, "spec": {"controller": ingress.CONTROLLER}},)
+        classes = (
+            {
+                "metadata": {"name": ingress.CLASS, "annotations": self.class_annotations},
+                "spec": {"controller": ingress.CONTROLLER},
+            },
+        )
         plan = merge_plans(
             ingress.compile_ingresses(
                 ingress.Cluster(ingresses, classes, services, dict(base.secrets), base.slices_of)
@@ -94,6 +102,7 @@ class Proxy:
             metrics=f"127.0.0.1:{free_port()}",
             socket=str(self._directory / "admin.sock"),
             max_connections=200,
+            **self.settings,
         )
         slots = haproxy_config.assign_server_slots({}, plan.backends)
         now, lifetime = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=2)
@@ -123,9 +132,10 @@ class Proxy:
         context: ssl.SSLContext | None = None,
         host: str = "h.example",
         session: ssl.SSLSession | None = None,
+        source: str = "127.0.0.1",
     ) -> socket.socket:
         """Connects to a port of the Gateway ``web``, over TLS if ``context`` is given. Raises: OSError."""
-        sock = socket.create_connection(("127.0.0.1", self._ports["web", port]), 10)
+        sock = socket.create_connection(("127.0.0.1", self._ports["web", port]), 10, (source, 0))
         return context.wrap_socket(sock, server_hostname=host, session=session) if context else sock
 
     def send_request(

@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from control_plane.api.meta import ObjectKey
+from control_plane.lib.gateway import ingress_classes, ingress_selection
 from control_plane.lib.tls import certificates
 from tests.component.gateway.test_nginx_snippets import ingress
 from tests.gateways import create_ca, tls_secret
@@ -166,3 +167,20 @@ def test_ssl_passthrough_forwards_tls_to_pod_unless_access_is_restricted(proxy, 
     headers = proxy.pods["a"].received_requests[-1].headers
     assert (headers["x-forwarded-for"], headers["x-forwarded-scheme"]) == (["127.0.0.1"], ["https"])
     assert [error.reason for error in plan.faults] == ["UnsupportedAnnotation"]
+
+
+def test_auth_tls_secret_of_another_namespace_works_only_if_the_administrator_lists_it(proxy, tmp_path):
+    secrets = {ObjectKey("pki", "staff"): ca_secret(OURS), ObjectKey("pki", "other"): ca_secret(OURS)}
+    items = [ingress(f"{name}.example", auth_tls_secret=f"pki/{name}") for name in ("staff", "other")]
+    proxy.class_annotations = {ingress_classes.SHARED_CLIENT_CAS: "pki/staff"}
+    (fault,) = proxy.serve_ingresses_and_gateways(*items, secrets=secrets).faults
+    assert "pki/other" in fault.message and "gateway.shared_client_cas" in fault.message
+    context = client_tls_context(tmp_path, issue_certificate("ana", OURS))
+    assert request_outcome(proxy, "staff.example", context) == "a"
+    assert request_outcome(proxy, "staff.example", client_tls_context(tmp_path)) == "400"
+    assert request_outcome(proxy, "other.example", context) == "403"
+    ingress_class = {
+        "metadata": {"name": "kubeforge", "annotations": proxy.class_annotations},
+        "spec": {"controller": ingress_classes.CONTROLLER},
+    }
+    assert ingress_selection.all_secrets(items, [ingress_class]) == {ObjectKey("pki", "staff")}

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from control_plane.lib.gateway import limits, match_cost
+from control_plane.lib.gateway import limits, match_cost, trusted_proxies
 from control_plane.lib.gateway.escaping import escape_log_format
 from control_plane.lib.gateway.model import Backend, content_hash, short_hash
 from control_plane.lib.gateway.nginx import (
@@ -126,7 +126,8 @@ def _location_rules(
     if not options.access_log:
         yield "http-request set-log-level silent"
     if options.force_ssl_redirect:
-        yield f"{rewrites.redirect_rule(308, 'https://$host$request_uri')} if !{{ ssl_fc }}"
+        is_plain_http = f"!{{ ssl_fc }} !{trusted_proxies.IS_OFFLOADED}"
+        yield f"{rewrites.redirect_rule(308, 'https://$host$request_uri')} if {is_plain_http}"
     if location.host_options.client_tls:
         yield from client_tls.client_certificate_rules(location.host_options.client_tls, output)
     if options.cors:
@@ -210,7 +211,8 @@ def _affinity_rules(affinity: Affinity, location: Location, canary_role: str) ->
     replace_rule = f"http-after-response replace-header Set-Cookie ^({name.replace('.', '[.]')}(?:-canary)?="
     yield rf"{replace_rule}[^;]*).* \1{attributes}"
     if "Secure" not in affinity.attributes:
-        yield rf"{replace_rule}.*) \1{escape_log_format('; Secure')} if {{ ssl_fc }}"
+        is_https = f"{{ ssl_fc }} || {trusted_proxies.IS_OFFLOADED}"
+        yield rf"{replace_rule}.*) \1{escape_log_format('; Secure')} if {is_https}"
 
 
 def canary_rules(

@@ -13,6 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from control_plane.api import memo
+from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway.model import Protocol
 from control_plane.lib.gateway.nginx import paths, snippets, values
 from control_plane.lib.gateway.nginx.values import choice_parser, number_parser, parse_boolean
@@ -32,6 +33,9 @@ _PARSE_COUNT = number_parser(0, 1_000_000)
 _PARSE_SECONDS = number_parser(0, 2**31 - 1)
 _PARSE_OBJECT_NAME = values.pattern_parser(
     re.compile(r"[a-z0-9][a-z0-9.-]{0,252}", re.ASCII), "an object in the namespace of the Ingress"
+)
+_PARSE_SECRET_REFERENCE = values.pattern_parser(
+    re.compile(r"([a-z0-9-]{1,63}/)?[a-z0-9][a-z0-9.-]{0,252}", re.ASCII), "a Secret as namespace/name"
 )
 
 #: Annotations that need no rule: they describe what HAProxy always does, or size buffers for bodies, which
@@ -95,6 +99,12 @@ class ClientTls(msgspec.Struct, frozen=True):
     subject: str
     error_page: str
     passes_certificate: bool
+
+
+def secret_key(reference: str, namespace: str) -> ObjectKey:
+    """Return the Secret that an Ingress of ``namespace`` means by ``name`` or ``namespace/name``."""
+    other_namespace, _, name = reference.rpartition("/")
+    return ObjectKey(other_namespace or namespace, name)
 
 
 class RateLimits(msgspec.Struct, frozen=True):
@@ -275,7 +285,10 @@ def basic_auth_secret_name(annotations: Mapping[str, str], namespace: str) -> st
 
 
 def client_ca_secret_name(annotations: Mapping[str, str], namespace: str) -> str:
-    """Return the name of the Secret with the CA for client certificates, if there is one."""
+    """Return the name of the Secret with the CA for client certificates, if there is one.
+
+    It is ``namespace/name`` if the Secret is in another namespace.
+    """
     client = (
         _read_client_tls(_AnnotationReader(annotations), namespace)
         if f"{PREFIX}auth-tls-secret" in annotations
@@ -309,7 +322,9 @@ def _read_configuration_snippet(
 
 
 def _read_client_tls(read_annotation: _AnnotationReader, namespace: str) -> ClientTls | None:
-    secret = _read_secret_name(read_annotation, "auth-tls-secret", namespace)
+    secret = read_annotation(
+        "auth-tls-secret", lambda value: _PARSE_SECRET_REFERENCE(value).removeprefix(f"{namespace}/"), ""
+    )
     if not secret:
         return None
     mode = read_annotation("auth-tls-verify-client", choice_parser("on", "off", "optional"), "on")

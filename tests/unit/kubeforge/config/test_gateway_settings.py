@@ -1,0 +1,31 @@
+"""The settings for proxies in front of the gateway are checked before they reach HAProxy."""
+
+from __future__ import annotations
+
+import pytest
+
+from control_plane.component_base.flags import UsageError
+from control_plane.node.gateway.__main__ import FLAG_SET, settings_from_flags
+from kubeforge.config import gateway
+
+
+@pytest.mark.parametrize("name", ["trusted_proxies", "proxy_protocol_sources"])
+@pytest.mark.parametrize("text", ["0.0.0.0/0", "::/1", "lb.example", "10.0.0.1/8", "fe80::1%a b"])
+def test_invalid_or_universal_proxy_range_is_rejected(name, text):
+    settings = gateway.GatewaySettings(enabled=True, **{name: (text,)})
+    assert [key for key, _ in gateway.validate_settings(settings)] == [name]
+    with pytest.raises(UsageError):
+        settings_from_flags(FLAG_SET.parse([f"--{name.replace('_', '-')}={text}"]))
+
+
+def test_proxy_protocol_sources_must_not_include_the_clusters_own_clients():
+    settings = gateway.GatewaySettings(enabled=True, proxy_protocol_sources=("10.0.0.0/24", "10.1.0.5"))
+    clients = {"machine w1": "10.0.0.7", "machine w2": "w2.example", "pod_cidr": "10.244.0.0/16"}
+    ((key, problem),) = gateway.validate_settings(settings, clients)
+    assert key == "proxy_protocol_sources" and "10.0.0.0/24 overlaps machine w1" in problem
+
+
+def test_shared_client_cas_are_secret_names_on_the_ingress_class():
+    settings = gateway.GatewaySettings(enabled=True, shared_client_cas=("pki/staff", "staff"))
+    assert [key for key, _ in gateway.validate_settings(settings)] == ["shared_client_cas"]
+    assert settings.class_annotations == {"kubeforge.io/shared-client-cas": "pki/staff,staff"}
