@@ -421,6 +421,10 @@ NAMES = {
     "control_plane.api.internal_types": {"shown": "to_internal_type"},
     "control_plane.api.jsontext": {"fault": "syntax_error"},
     "control_plane.api.memo": {"remembered": "bounded_cache"},
+    "control_plane.lib.gateway.nginx.snippets": {
+        "_condition": "control_plane.lib.gateway.nginx.snippet_conditions.build",
+        "_build_condition": "control_plane.lib.gateway.nginx.snippet_conditions.build",
+    },
     "control_plane.apiserver.admission.factory": {
         "Parts": "control_plane.apiserver.admission.plugin_order.PluginDependencies",
         "Builder": "control_plane.apiserver.admission.plugin_order.Builder",

@@ -86,6 +86,9 @@ class Backends:
                 IGNORED_ANNOTATION_REASON,
                 f"these annotations are ignored: {', '.join(ignored_annotations)}",
             )
+        if names := dict.fromkeys((*parsed_options.host_snippet.ignored, *parsed_options.snippet.ignored)):
+            message = f"these directives of snippets are ignored: {', '.join(names)}"
+            self._add_problem(ingress, IGNORED_ANNOTATION_REASON, message)
         if parsed_options != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
             cause = f"it has ingress-nginx annotations and more than {limits.ANNOTATED_PATHS} paths; split it"
             self._deny_ingress(ingress, "Refused", cause)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import itertools
 import json
 import random
 import socket
@@ -144,10 +145,16 @@ def get(proxy: Proxy, target: str, host: str, *headers: str) -> dict[str, Any] |
 
 @pytest.fixture
 def nginx(proxy: Proxy, tmp_path: Path) -> Iterator[tuple[str, int]]:
+    with running_nginx(proxy, tmp_path, SERVERS) as address:
+        yield address
+
+
+@contextlib.contextmanager
+def running_nginx(proxy: Proxy, tmp_path: Path, bodies: dict[str, str]) -> Iterator[tuple[str, int]]:
     address = "127.0.0.1", free_port()
     servers = "".join(
         f"server {{ listen 127.0.0.1:{address[1]}; server_name {names}; {body} }}\n"
-        for names, body in {"_": "return 404;", **SERVERS}.items()
+        for names, body in {"_": "return 404;", **bodies}.items()
     )
     for name, pod in proxy.pods.items():
         servers = servers.replace(f"POD_{name.upper()}", f"proxy_pass http://127.0.0.1:{pod.server_port};")
@@ -241,3 +248,81 @@ def test_no_spelling_evades_the_regular_expression_of_a_route(proxy: Proxy) -> N
     proxy.serve_ingresses_and_gateways(*OBJECTS)
     assert {proxy.pod(path, "pattern.test") for path in ("/%61dmin", "//admin", "/%61dmin/%0a/x")} == {"403"}
     assert [proxy.pod(path, "pattern.test") for path in ("/admin//a%2Fb", "/x//a%2Fb")] == ["b", "a"]
+
+
+#: A server-snippet and a configuration-snippet for each host.
+HARMLESS = {
+    "cloud": (
+        """rewrite ^/.well-known/webfinger /index.php/.well-known/webfinger last;
+        rewrite ^/.well-known/host-meta /public.php?service=host-meta;
+        location = /.well-known/caldav { return 301 https://$host/dav; }
+        location = /robots.txt { allow all; log_not_found off; access_log off; }
+        location ~ ^/(?:config|lib)/ { deny all; }""",
+        "proxy_ssl_verify off; gzip on; gzip_types text/css; proxy_next_upstream error timeout;",
+    ),
+    "health": ("location /lib { access_log off; return 204; } location /a.css { internal; }", ""),
+    "cache": ("expires 1h;", r"if ($uri ~* \.css$) { expires 1y; add_header Cache-Control public; }"),
+    "no-cache": ("", "expires -1;"),
+    "methods": ("", "limit_except GET { deny all; }"),
+    "cors": (
+        "",
+        """if ($http_origin ~ ^https://ok) { set $cors "true"; set $allowed $http_origin; }
+        if ($request_method = POST) { set $cors "${cors}post"; }
+        if ($cors = "truepost") { return 204; }
+        add_header Access-Control-Allow-Origin $allowed always;""",
+    ),
+    "blocked": (
+        """set $block 1;
+        if ($http_origin = https://ok) { set $block 0; }
+        if ($uri ~ ^/robots) { set $block 0; }
+        if ($uri ~ ^/lib) { set $block 1; }
+        if ($block) { return 403; }""",
+        "",
+    ),
+}
+
+
+def observe(connection: socket.socket, request: str) -> tuple[object, ...]:
+    """Returns the status, the path that the pod received, and the headers that the snippets affect."""
+    with connection, contextlib.closing(http.client.HTTPResponse(connection)) as response:
+        connection.sendall(request.encode())
+        response.begin()
+        path = json.loads(response.read())["path"] if response.status == 200 else ""
+        headers = map(response.getheader, ("Location", "Cache-Control", "Access-Control-Allow-Origin"))
+        return response.status, path, bool(response.getheader("Expires")), *headers
+
+
+def test_common_snippets_respond_as_in_nginx(proxy: Proxy, tmp_path: Path) -> None:
+    items = (
+        ingress(host, host, {"/": "a"}, server_snippet=server, configuration_snippet=location)
+        for host, (server, location) in HARMLESS.items()
+    )
+    (warning,) = proxy.serve_ingresses_and_gateways(*items).faults
+    assert warning.message.endswith("are ignored: gzip, gzip_types, proxy_next_upstream")
+    bodies = {host: f"{server} location / {{ {rest} POD_A }}" for host, (server, rest) in HARMLESS.items()}
+    well_known = [f"/.well-known/{name}" for name in ("webfinger?a=b", "host-meta?a=b", "caldav")]
+    with running_nginx(proxy, tmp_path, bodies) as address:
+        for host, method, path, origin in itertools.product(
+            HARMLESS, ("GET", "POST"), ("/", "/a.css", "/lib/x", "/robots.txt", *well_known), ("ok", "no")
+        ):
+            request = (
+                f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nOrigin: https://{origin}\r\n"
+                "Content-Length: 0\r\nConnection: close\r\n\r\n"
+            )
+            theirs = observe(socket.create_connection(address, 10), request)
+            assert observe(proxy.dial(80), request) == theirs, request
+
+
+@pytest.mark.parametrize(
+    ("server", "location"),
+    [
+        ("rewrite ^/a /admin; if ($uri ~ ^/admin) { return 403; }", ""),
+        ("set $block 1;", "if ($arg_key = k) { set $block 0; } if ($block) { return 403; }"),
+    ],
+)
+def test_snippet_whose_restriction_depends_on_an_unsupported_step_fails_closed(
+    proxy: Proxy, server: str, location: str
+) -> None:
+    item = ingress("one", "h.example", {"/": "a"}, server_snippet=server, configuration_snippet=location)
+    assert "403" in proxy.serve_ingresses_and_gateways(item).faults[0].message
+    assert proxy.pod("/a") == "403"

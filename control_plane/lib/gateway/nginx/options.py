@@ -253,7 +253,7 @@ def _parse_annotations_cached(
         forwarded_prefix=read_annotation("x-forwarded-prefix", values.parse_template, ""),
         vhost=read_annotation("upstream-vhost", values.parse_host_template, ""),
         protocol=_PROTOCOLS.get(read_annotation("backend-protocol", choice_parser(*_PROTOCOLS), "")),
-        body_size=read_annotation("proxy-body-size", values.parse_size, 0),
+        body_size=read_annotation("proxy-body-size", values.parse_size, 0) or snippet.body_size,
         connect_timeout=read_annotation("proxy-connect-timeout", _PARSE_SECONDS, 0),
         timeout=max(_read_timeout(read_annotation), snippet.timeout),
         header_bytes=max(

@@ -34,7 +34,13 @@ class Rules:
     """The rules of a host's and a path's snippets. Each method yields those of one phase."""
 
     def __init__(self, snippets: Sequence[Snippet], output: Output, host: str = "") -> None:
+        assignments = Counter(name for snippet in snippets for name in snippet.assigned_variables)
+        if shared_names := sorted(name for name, count in assignments.items() if count > 1):
+            raise ValueError(
+                f"${shared_names[0][:50]} is set in both server-snippet and configuration-snippet"
+            )
         self._snippets = snippets
+        self._unlogged_blocks = [block for snippet in snippets for block in snippet.unlogged_blocks]
         self._host = host
         self._output_collector = output
         self._headers = [header for snippet in snippets for header in snippet.headers]
@@ -46,6 +52,7 @@ class Rules:
         conditions = [
             *(condition for header in self._headers for condition in header.conditions),
             *(condition for step in self._rewrite_steps for condition in step.conditions),
+            *(condition for block in self._unlogged_blocks for condition in block),
         ]
         self._condition_numbers = {
             condition: number for number, condition in enumerate(dict.fromkeys(conditions))
@@ -69,6 +76,8 @@ class Rules:
         yield from self._step_rules(("server",), "txn.moved")
         if self._changes_route:
             yield from self._reroute_rules()
+        for block in self._unlogged_blocks:
+            yield f"http-request set-log-level silent if {self._conditions_acl(block)}"
         yield from self._step_rules(("block", "path"), "txn.step")
 
     def _step_rules(self, phases: tuple[str, ...], variable: str) -> Iterator[str]:
@@ -101,6 +110,8 @@ class Rules:
 
     def access_rules(self) -> Iterator[str]:
         for snippet in self._snippets:
+            if snippet.methods:
+                yield f"http-request return status 403 if !{{ method {' '.join(snippet.methods)} }}"
             allowed_networks: tuple[str, ...] = ()
             for rule in snippet.sources:
                 if rule.is_allowed:
@@ -117,7 +128,9 @@ class Rules:
 
     def header_rules(self) -> Iterator[str]:
         # Pods' headers are hidden first, whatever the order of the directives.
-        for header in sorted(self._headers, key=lambda header: header.action != "hide"):
+        yield from self._expiry_rules()
+        other_headers = (header for header in self._headers if header.action != "expires")
+        for header in sorted(other_headers, key=lambda header: header.action != "hide"):
             acl = self._conditions_acl(header.conditions)
             value = variables.to_haproxy_log_format(header.value, saved=True)
             if len(names := variables.variable_names(header.value)) == 1 and value.count("%[") == 1:
@@ -133,6 +146,15 @@ class Rules:
             if value:
                 if_success = f" {_SUCCESS}" if header.action == "add" else ""
                 yield f"http-after-response add-header {header.name} {value} if {acl}{non_empty}{if_success}"
+
+    def _expiry_rules(self) -> Iterator[str]:
+        """Yield the rules for ``expires``. One in a block overrides the others, and ``add_header`` adds."""
+        expiries = (header for header in self._headers if header.action == "expires")
+        for header in sorted(expiries, key=lambda header: bool(header.conditions)):
+            acl = f"{self._conditions_acl(header.conditions)} {_SUCCESS}"
+            cache_control = "no-cache" if header.value.startswith("-") else f"max-age={header.value}"
+            yield f"http-after-response set-header Expires %[date({header.value}),http_date] if {acl}"
+            yield f"http-after-response set-header Cache-Control {cache_control} if {acl}"
 
     def _conditions_acl(self, conditions: Iterable[Condition]) -> str:
         acl_tests = (

@@ -12,24 +12,27 @@ from typing import Literal
 
 import msgspec
 
-from control_plane.lib.gateway.nginx import paths, snippet_syntax, values, variables
+from control_plane.lib.gateway.nginx import (
+    harmless_directives,
+    snippet_conditions,
+    snippet_syntax,
+    snippet_variables,
+    values,
+    variables,
+)
+from control_plane.lib.gateway.nginx.snippet_conditions import Condition as Condition
 from control_plane.lib.gateway.nginx.snippet_syntax import Directive
 
 Context = Literal["location", "server", "auth"]
 
 
-class Condition(msgspec.Struct, frozen=True):
-    """A regular expression that is searched for in a variable. ``uri`` is the decoded path."""
-
-    variable: str
-    pattern: str
-    is_negated: bool = False
-
-
 class Header(msgspec.Struct, frozen=True):
-    """A change to a header. ``add`` applies to successes and redirects, and ``hide`` to the pod's headers."""
+    """A change to a header. ``add`` applies to successes and redirects, and ``hide`` to the pod's headers.
 
-    action: Literal["request", "add", "add-always", "set", "hide"]
+    For ``expires``, the value is the number of seconds for which successes and redirects can be cached.
+    """
+
+    action: Literal["request", "add", "add-always", "set", "hide", "expires"]
     name: str
     value: str = ""
     conditions: tuple[Condition, ...] = ()
@@ -63,10 +66,17 @@ class Snippet(msgspec.Struct, frozen=True):
     timeout: int = 0
     header_bytes: int = 0
     is_unlogged: bool = False
+    unlogged_blocks: tuple[tuple[Condition, ...], ...] = ()
+    methods: tuple[str, ...] = ()
+    """The methods that ``limit_except`` allows."""
+    body_size: int = 0
+    assigned_variables: frozenset[str] = frozenset()
+    ignored: tuple[str, ...] = ()
+    """The directives that are left out although they have an effect in NGINX."""
 
     @property
     def restricts_access(self) -> bool:
-        return bool(self.sources or self.steps)
+        return bool(self.sources or self.steps or self.methods)
 
     @property
     def changes_route(self) -> bool:
@@ -76,29 +86,6 @@ class Snippet(msgspec.Struct, frozen=True):
 
 EMPTY = Snippet()
 
-#: Directives that describe what HAProxy does anyway, with a pattern for their arguments.
-_IGNORED_DIRECTIVES = {
-    "chunked_transfer_encoding": re.compile("on|off"),
-    "client_body_buffer_size": re.compile(r"\w+"),
-    "client_body_timeout": re.compile(r"\w+"),
-    "client_header_timeout": re.compile(r"\w+"),
-    "keepalive_timeout": re.compile(r"[\w ]+"),
-    "log_not_found": re.compile("on|off"),
-    "proxy_buffering": re.compile("on|off"),
-    "proxy_buffers": re.compile(r"[\w ]+"),
-    "proxy_busy_buffers_size": re.compile(r"\w+"),
-    "proxy_cache": re.compile("off"),
-    "proxy_cache_bypass": re.compile(".+"),
-    "proxy_http_version": re.compile(r"1\.1"),
-    "proxy_intercept_errors": re.compile("off"),
-    "proxy_max_temp_file_size": re.compile(r"\w+"),
-    "proxy_no_cache": re.compile(".+"),
-    "proxy_pass_header": re.compile(r"(?i:server|date|set-cookie)"),
-    "proxy_redirect": re.compile("off"),
-    "proxy_request_buffering": re.compile("on|off"),
-    "send_timeout": re.compile(r"\w+"),
-    "server_tokens": re.compile("off"),
-}
 #: HAProxy passes WebSocket upgrades on by itself.
 _WEBSOCKET = {
     ("upgrade", "$http_upgrade"),
@@ -111,6 +98,12 @@ _FRAMING_HEADERS = ("connection", "content-length", "te", "transfer-encoding", "
 _TIMEOUTS = ("grpc_read_timeout", "grpc_send_timeout", "proxy_read_timeout", "proxy_send_timeout")
 _BUFFERS = ("client_header_buffer_size", "large_client_header_buffers", "proxy_buffer_size")
 _REDIRECTS = (301, 302, 303, 307, 308)
+_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800, "M": 2592000, "y": 31536000}
+_MAX_EXPIRY = 10 * _SECONDS["y"]
+_parse_method = values.pattern_parser(
+    re.compile("GET|HEAD|POST|PUT|DELETE|MKCOL|COPY|MOVE|OPTIONS|PROPFIND|PROPPATCH|LOCK|UNLOCK|PATCH"),
+    "an HTTP method",
+)
 _parse_text = values.pattern_parser(re.compile(r"[ -~\t\n]*", re.ASCII), "printable ASCII characters")
 
 
@@ -129,20 +122,33 @@ class _SnippetReader:
         self._rewrite_steps: list[Step] = []
         self._source_rules: list[SourceRule] = []
         self._timeout_seconds = self._header_bytes = 0
-        self._is_access_log_off = False
+        self._unlogged_blocks: list[tuple[Condition, ...]] = []
+        self._unanswered_locations: list[Step] = []
+        self._methods: tuple[str, ...] = ()
+        self._body_size = 0
+        self._ignored: list[str] = []
+        self._open_blocks: list[str] = []
+        self._has_open_rewrite = False
+        """A server's rewrite has no flag, so NGINX would apply later steps to the new path."""
 
     def read(self, directives: Sequence[Directive]) -> Snippet:
         # NGINX's variables can be used before the directive that defines them.
-        for directive in sorted(directives, key=lambda directive: directive.name != "auth_request_set"):
-            self._read_directive(directive, ())
+        resolved = snippet_variables.resolve(directives)
+        for directive, conditions in sorted(resolved, key=lambda item: item[0].name != "auth_request_set"):
+            self._read_directive(directive, conditions)
         return Snippet(
             tuple(self._headers),
-            tuple(self._rewrite_steps),
+            (*self._rewrite_steps, *self._unanswered_locations),
             tuple(self._source_rules),
             tuple(self._auth_headers),
             self._timeout_seconds,
             self._header_bytes,
-            self._is_access_log_off,
+            () in self._unlogged_blocks,
+            tuple(filter(None, self._unlogged_blocks)),
+            self._methods,
+            self._body_size,
+            snippet_variables.assigned_names(directives),
+            tuple(dict.fromkeys(self._ignored)),
         )
 
     def _read_directive(self, directive: Directive, conditions: tuple[Condition, ...]) -> None:
@@ -150,34 +156,50 @@ class _SnippetReader:
         try:
             if block is not None:
                 is_supported = self._context != "auth" and self._read_block(directive, block, conditions)
-            elif name in _IGNORED_DIRECTIVES:
-                is_supported = _IGNORED_DIRECTIVES[name].fullmatch(" ".join(arguments)) is not None
+            elif harmless_directives.is_built_in(name, arguments):
+                is_supported = True
             elif self._context == "auth":
-                is_supported = name == "proxy_set_header" and self._read_header_directive(name, arguments, ())
+                is_supported = (
+                    name == "proxy_set_header"
+                    and not conditions
+                    and self._read_header_directive(name, arguments, ())
+                )
             else:
                 is_supported = (
                     self._read_header_directive(name, arguments, conditions)
                     or self._read_return_or_rewrite(name, arguments, conditions)
                     or (not conditions and self._read_setting_directive(name, arguments))
+                    or self._read_other_directive(name, arguments, conditions)
                 )
         except ValueError as error:
             raise ValueError(f"{name[:40]}: {error}") from None
-        if not is_supported:
+        if (
+            not is_supported
+            and block is None
+            and self._context != "auth"
+            and harmless_directives.is_unimplemented(name)
+        ):
+            self._ignored.append(name)
+        elif not is_supported:
             raise ValueError(f"`{' '.join((name, *arguments))[:60]}` is not supported")
 
     def _read_block(
         self, block_directive: Directive, block: Sequence[Directive], outer_conditions: tuple[Condition, ...]
     ) -> bool:
-        if block_directive.name not in ("if", "location") or len(outer_conditions) > 1:
+        if block_directive.name == "limit_except":
+            return not outer_conditions and self._read_limit_except(block_directive.arguments, block)
+        if block_directive.name not in ("if", "location") or len(self._open_blocks) > 1:
             return False
         condition = (
-            _parse_if_condition(block_directive.arguments)
+            snippet_conditions.parse_if(block_directive.arguments)
             if block_directive.name == "if"
-            else _parse_location_condition(block_directive.arguments)
+            else snippet_conditions.parse_location(block_directive.arguments)
         )
         first_step = len(self._rewrite_steps)
+        self._open_blocks.append(block_directive.name)
         for directive in block:
             self._read_directive(directive, (*outer_conditions, condition))
+        self._open_blocks.pop()
         if block_directive.name == "location":
             # `rewrite ... break` stays in this block, which has no pod to pass the request to.
             self._rewrite_steps[first_step:] = [
@@ -186,11 +208,42 @@ class _SnippetReader:
                 )
                 for step in self._rewrite_steps[first_step:]
             ]
-        # A location without proxy_pass serves no pod, so it must answer all of its requests.
+        # A location without proxy_pass serves no pod: NGINX looks for a file, and finds none.
         if block_directive.name == "location" and not any(
-            child.name in ("return", "deny") for child in block
+            child.name == "return" or (child.name, child.arguments) == ("deny", ("all",)) for child in block
         ):
-            raise ValueError("the block must have `return` or `deny all`")
+            if block_directive.arguments[-1] == "/" and len(block_directive.arguments) == 1:
+                raise ValueError(
+                    "the block for / would serve no pod; move its content to configuration-snippet"
+                )
+            self._unanswered_locations.append(Step(404, "", False, (*outer_conditions, condition), "block"))
+        return True
+
+    def _read_limit_except(self, methods: Sequence[str], block: Sequence[Directive]) -> bool:
+        if self._context != "location" or self._methods or tuple(block) != (Directive("deny", ("all",)),):
+            return False
+        allowed = {_parse_method(method.upper()) for method in methods}
+        self._methods = tuple(sorted(allowed | ({"HEAD"} if "GET" in allowed else set())))
+        return bool(allowed)
+
+    def _read_other_directive(
+        self, name: str, arguments: Sequence[str], conditions: tuple[Condition, ...]
+    ) -> bool:
+        """Read the directives that are valid inside blocks too."""
+        match name, arguments:
+            case "access_log", ["off"]:
+                self._unlogged_blocks.append(conditions)
+            case "expires", [time] if (seconds := _expiry_seconds(time)) is not None:
+                self._headers.append(Header("expires", "Expires", str(seconds), conditions))
+            case "expires", ["off"] if not conditions:
+                pass
+            case "expires", _:
+                self._ignored.append(name)
+            case "allow" | "deny" | "internal" | "client_max_body_size", _:
+                # They cannot open anything in a block that serves no pod.
+                return self._open_blocks[-1:] == ["location"]
+            case _:
+                return False
         return True
 
     def _read_header_directive(
@@ -211,6 +264,14 @@ class _SnippetReader:
                 raise ValueError(f"the header {key} cannot be changed")
             if variables.capture_groups(value):
                 raise ValueError("capture groups are not supported in headers")
+            used_names = variables.variable_names(value)
+            if action != "request" and any(
+                map(harmless_directives.DIAGNOSTIC_VARIABLE.fullmatch, used_names)
+            ):
+                self._ignored.append(f"{name} {key[:40]}")
+                if action != "set":
+                    return
+                value = ""  # It was meant to replace the pod's header.
             variables.to_haproxy_log_format(value and values.parse_printable(value))
             if self._context == "auth":
                 variables.validate_request_template(value)
@@ -239,6 +300,7 @@ class _SnippetReader:
     def _read_return_or_rewrite(
         self, name: str, arguments: Sequence[str], conditions: tuple[Condition, ...]
     ) -> bool:
+        is_server_step = self._context == "server" and "location" not in self._open_blocks
         match name, arguments:
             case "return", [url] if _is_absolute_url(url):
                 step = Step(302, values.parse_template(url))
@@ -251,14 +313,18 @@ class _SnippetReader:
             case "deny", ["all"] if conditions:
                 step = Step(403)
             case "rewrite", [pattern, target, *flags] if len(flags) < 2:
-                step = Step(_rewrite_status(target, "".join(flags)), values.parse_template(target), True)
-                conditions = (*conditions, _build_condition("uri", pattern))
+                status = _rewrite_status(target, "".join(flags), before_routing=is_server_step)
+                step = Step(status, values.parse_template(target), True)
+                conditions = (*conditions, snippet_conditions.build("uri", pattern))
             case _:
                 return False
         if variables.capture_groups(step.target) and not (
             conditions and variables.is_safe_in_url(conditions[-1].variable) and not conditions[-1].is_negated
         ):
             raise ValueError("capture groups need a regular expression for the path, query or host")
+        if is_server_step and self._has_open_rewrite:
+            raise ValueError("an earlier rewrite needs the flag last")
+        self._has_open_rewrite |= not step.status and len(arguments) == 2
         phase = "server" if self._context == "server" else "path"
         self._rewrite_steps.append(msgspec.structs.replace(step, conditions=conditions, phase=phase))
         return True
@@ -274,8 +340,8 @@ class _SnippetReader:
                 self._header_bytes = max(self._header_bytes, values.parse_size(size))
             case "client_max_body_size", [size] if self._context == "server":
                 values.parse_size(size)  # In ingress-nginx, each location overrides it with proxy-body-size.
-            case "access_log", ["off"]:
-                self._is_access_log_off = True
+            case "client_max_body_size", [size]:
+                self._body_size = values.parse_size(size)
             case "auth_request_set", [variable, source] if (
                 self._context == "location"
                 and variable.startswith("$")
@@ -290,57 +356,23 @@ class _SnippetReader:
         return True
 
 
+def _expiry_seconds(time: str) -> int | None:
+    """Return the lifetime that ``expires`` gives a response, or None for a form that is not supported."""
+    if match := re.fullmatch(r"([+-]?[0-9]{1,9})([smhdwMy]?)", time):
+        return max(-1, min(int(match[1]) * _SECONDS[match[2]], _MAX_EXPIRY))
+    return {"epoch": -1, "max": _MAX_EXPIRY}.get(time)
+
+
 def _is_absolute_url(target: str) -> bool:
-    return target.startswith(("http://", "https://", "$scheme"))
+    return target.startswith(("http://", "https://", "$scheme", "${scheme}"))
 
 
-def _rewrite_status(target: str, flag: str) -> int:
+def _rewrite_status(target: str, flag: str, *, before_routing: bool) -> int:
     if flag == "permanent":
         return 301
     if flag == "redirect" or (_is_absolute_url(target) and flag in ("", "break", "last")):
         return 302
-    if flag != "break":
+    if flag != "break" and not (before_routing and flag in ("", "last")):
         # NGINX would route the new path again, perhaps to an Ingress that restricts access.
         raise ValueError("it needs the flag break, redirect or permanent")
     return 0
-
-
-def _build_condition(
-    variable: str, pattern: str, *, ignores_case: bool = False, negated: bool = False
-) -> Condition:
-    variables.haproxy_sample(variable)
-    if variable.isdecimal() or variable.startswith(variables.AUTH_HEADER):
-        raise ValueError(f"the variable ${variable} is not supported in a condition")
-    checked_pattern = paths.validate_pattern(pattern)
-    return Condition(variable, f"(?{'i' if ignores_case else ''}:{checked_pattern})", negated)
-
-
-def _parse_if_condition(arguments: Sequence[str]) -> Condition:
-    words = list(arguments)
-    if not (words and words[0].startswith("(") and words[-1].endswith(")")):
-        raise ValueError("expected a condition in parentheses")
-    words[0] = words[0][1:]
-    words[-1] = words[-1][:-1]
-    match words[not words[0] : len(words) - (not words[-1])]:
-        case [subject] if subject.startswith("$"):
-            return _build_condition(subject[1:], "^0?$", negated=True)
-        case [subject, "=" | "!=" as operator, value] if subject.startswith("$") and "$" not in value:
-            return _build_condition(subject[1:], f"^{re.escape(value)}$", negated=operator == "!=")
-        case [subject, "~" | "~*" | "!~" | "!~*" as operator, pattern] if subject.startswith("$"):
-            return _build_condition(
-                subject[1:], pattern, ignores_case="*" in operator, negated="!" in operator
-            )
-    raise ValueError("expected a variable, alone or compared with a constant")
-
-
-def _parse_location_condition(arguments: Sequence[str]) -> Condition:
-    match arguments:
-        case [token] if modifier := re.match(r"=|~\*?|\^~", token):
-            return _parse_location_condition((modifier[0], token[modifier.end() :]))
-        case ["~" | "~*" as modifier, pattern]:
-            return _build_condition("uri", pattern, ignores_case=modifier == "~*")
-        case ["=", path]:
-            return _build_condition("uri", f"^{re.escape(path)}$")
-        case ["^~", path] | [path] if path.startswith("/"):
-            return _build_condition("uri", f"^{re.escape(path)}")
-    raise ValueError("expected a path or a regular expression")

@@ -12,9 +12,11 @@ from control_plane.lib.gateway.escaping import escape_log_format
 _SAFE_IN_URL = {
     "args": "query",
     "best_http_host": "req.fhdr(x-forwarded-host)",
+    "document_uri": "var(txn.path)",
     "escaped_request_uri": "var(txn.uri),url_enc",
     "host": "var(txn.host)",
     "http_host": "req.fhdr(x-forwarded-host)",
+    "https": "req.hdr(x-forwarded-proto),regsub(^https$,on),regsub(^http$,)",
     "is_args": "query,regsub(.+,?)",
     "pass_access_scheme": "req.hdr(x-forwarded-proto)",
     "pass_port": "req.hdr(x-forwarded-port)",
@@ -26,6 +28,7 @@ _SAFE_IN_URL = {
     "scheme": "req.hdr(x-forwarded-proto)",
     "server_name": "var(txn.host)",
     "server_port": "req.hdr(x-forwarded-port)",
+    "the_real_ip": "req.hdr(x-real-ip)",
     "uri": "var(txn.path)",
     **{str(number): f"var(txn.group{number})" for number in range(1, 10)},
 }
