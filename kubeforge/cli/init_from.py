@@ -71,7 +71,7 @@ def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile
     result.settings.setdefault("backup", {"schedule": _NIGHTLY})
     save_with_schema(target, result.to_yaml(f"{source.name} of {kind}"))
     common.console.print(f"Wrote {target} from {source}.", soft_wrap=True, markup=False)
-    _print_section("Not imported, because KubeForge has no equivalent:", result.unsupported_lines())
+    _print_section("Not imported:", result.unsupported_lines())
     try:
         example_addresses.reject_example_addresses(load.load(target))
     except errors.ConfigError as error:

@@ -245,6 +245,10 @@ class Variables:
     def __contains__(self, name: str) -> bool:
         return name in self._raw_variables
 
+    def override(self, name: str, value: str) -> None:
+        """Replace a variable, also in the templates that use it."""
+        self._raw_variables[name] = value
+
     def raw_value(self, name: str) -> Any:
         """Return the unevaluated variable. Hosts that get it from one definition share the object."""
         return self._raw_variables[name]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,11 @@ from kubeforge.inventory.importers.result import NOT_COPIED, Imported, format_ta
 
 _DOCUMENTS = {"kubeadm": (kubeadm.convert, kubeadm.KINDS), "k0sctl": (k0sctl.convert, k0sctl.KINDS)}
 KINDS = ("kubespray", "k3s-ansible", *_DOCUMENTS)
+#: The groups of k3s-ansible, of its versions before 2023, and of their forks.
+_K3S_GROUPS = {
+    "server": ("server", "servers", "master", "masters"),
+    "agent": ("agent", "agents", "node", "nodes", "worker", "workers"),
+}
 _SECRET_KEYS = ("password", "passphrase", "token", "secret_key", "secret_access_key")
 
 
@@ -34,11 +40,13 @@ def import_installer_file(kind: str, sources: model.Sources) -> Imported:
             )
         return importer(documents)
     reader = load.open_reader(sources)
+    reader.unevaluable_variables = unevaluable = {}
     result = _import_kubespray(reader) if kind == "kubespray" else _import_k3s(reader)
+    result.unsupported |= {name: f"cannot be evaluated: {reason}" for name, reason in unevaluable.items()}
     if reader.problems:
         raise errors.ConfigError(list(dict.fromkeys(reader.problems)), hint=reader.hint)
     if not result.groups["control_plane"]:
-        group = "kube_control_plane" if kind == "kubespray" else "server"
+        group = "kube_control_plane" if kind == "kubespray" else "server or master"
         raise errors.ConfigError([f"{path}: not a {kind} inventory: no host is in the group {group}"])
     _remove_secrets(result.settings, "kubeforge", result)
     _hoist_shared_variables(result)
@@ -64,9 +72,9 @@ def _import_kubespray(reader: load.Reader) -> Imported:
     result.unsupported = dict(reader.unread_variables)
     result.groups = {group: {} for group in model.GROUPS}
     for name, groups in reader.roles_by_machine.items():
-        variables = _machine_variables(
-            reader.build_machine(name, lambda _: "")
-        ) | reader.evaluate_host_variables(name, ("kubelet",))
+        variables = _machine_variables(reader.build_machine(name, lambda _: "")) | _without_none(
+            reader.evaluate_host_variables(name, ("kubelet",))
+        )
         sorted_groups = sorted(groups, key=lambda group: (group == "etcd", group))
         for group in sorted_groups:
             result.groups[group][name] = variables if group == sorted_groups[0] else {}
@@ -79,7 +87,7 @@ def _import_kubespray(reader: load.Reader) -> Imported:
 
 
 def _machine_variables(machine: model.Machine) -> dict[str, Any]:
-    variables = dict(machine.variables)
+    variables = _without_none(machine.variables)
     addresses = ",".join(filter(None, (machine.address, machine.second)))
     if addresses and addresses != variables.get("ansible_host", machine.name):
         variables["kubeforge_address"] = addresses
@@ -90,16 +98,26 @@ def _machine_variables(machine: model.Machine) -> dict[str, Any]:
     return variables
 
 
+def _without_none(variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the variables that could not be evaluated."""
+    return {name: value for name, value in variables.items() if value is not None}
+
+
 def _import_k3s(reader: load.Reader) -> Imported:
     hosts, other_variables = {}, {}
+    reader.problems.clear()  # So far it has only the groups that look like misspellings of ours.
     for name, groups in reader.hosts.items():
+        reader.blank_if_unevaluable(name, "k3s_node_ip")  # By default it needs the machine's facts.
         ssh = [variable for variable in reader.variable_names(name) if variable.startswith("ansible_")]
         variables = reader.tracked_variables(name, without=ssh)
-        server, agent = (variables[f"{role}_group"].read_text() or role for role in ("server", "agent"))
-        if server in groups or agent in groups:
+        is_server, is_agent = (
+            not set(groups).isdisjoint(variables[f"{role}_group"].read_strings() or names)
+            for role, names in _K3S_GROUPS.items()
+        )
+        if is_server or is_agent:
             hosts[name] = k3s_ansible.Host(
-                server in groups,
-                connection.normalize_aliases(reader.evaluate_host_variables(name, ssh)),
+                is_server,
+                connection.normalize_aliases(_without_none(reader.evaluate_host_variables(name, ssh))),
                 variables,
             )
         else:

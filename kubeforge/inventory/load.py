@@ -269,6 +269,8 @@ class Reader:
         self.hint = ""
         self.unread_variables: dict[str, str] = {}
         """Variables that are set and have no effect, with advice."""
+        self.unevaluable_variables: dict[str, str] | None = None
+        """If it is set, it collects why variables cannot be evaluated, instead of `problems`."""
         self.locate_key = reading.locations.locate_key
         self._checked_variable_names: set[str] = set()
         self._variables_by_host: dict[str, Variables] = {}
@@ -315,9 +317,19 @@ class Reader:
         try:
             return variables.value(name, keys)
         except errors.ConfigError as error:
+            if self.unevaluable_variables is not None:
+                hints = [error.hint] if "vault" in error.hint else []
+                self.unevaluable_variables[name] = "; ".join((*error.problems, *hints))
+                return None
             self.problems += error.problems
             self.hint = error.hint
             return None
+
+    def blank_if_unevaluable(self, host: str, name: str) -> None:
+        """Make a variable empty if it cannot be evaluated, so that the variables that use it can be."""
+        variables = self._host_variables(host)
+        if name in variables and self._evaluate_or_report(variables, name, ("all", "vars", name)) is None:
+            variables.override(name, "")
 
     def variable_names(self, host: str) -> list[str]:
         """The variables that a host has."""

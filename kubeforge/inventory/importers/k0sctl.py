@@ -123,6 +123,8 @@ def _import_host(host: TrackedValue, result: Imported, tracked_values: list[Trac
     role = host["role"].read_scalar(only=_ROLES) or "worker"
     variables = _connection_variables(host["ssh"] or host["openSSH"])
     set_nested_value(variables, "kubeforge_address", host["privateAddress"].read_text())
+    if (interface := host["privateInterface"].read_text()) and not host["privateAddress"]:
+        host["privateInterface"].reject(f"set this machine's kubeforge_address to its address on {interface}")
     install_flags = TrackedValue(flags.parse_command_line(host["installFlags"]), host["installFlags"].name)
     extra_args = TrackedValue(
         flags.parse_command_line(install_flags["kubelet-extra-args"]),

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from kubeforge.inventory.importers import flags, kubelet, proxy
+from kubeforge.inventory.importers import flags, k3s_load_balancers, kubelet, proxy
 from kubeforge.inventory.importers.result import VERSION_ADVICE, Imported, deep_merge, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
@@ -41,6 +41,12 @@ _BACKENDS = {
 _ADVICE = {
     "k3s_version": VERSION_ADVICE,
     "token": "`up` creates a token when a machine joins",
+    "k3s_token": "`up` creates a token when a machine joins",
+    **dict.fromkeys(
+        ("flannel_iface", "flannel-iface"),
+        "set kubeforge_address to each machine's address on that interface",
+    ),
+    "master_ip": "nodes use the control plane's address, or api.host",
     "extra_manifests": "list them under addons",
     "airgap_dir": "list image archives under images.archives",
     "datastore-endpoint": "the datastore is etcd, or SQLite on a single control-plane machine",
@@ -82,6 +88,10 @@ def import_k3s_hosts(hosts: Mapping[str, Host]) -> Imported:
     kubelet.import_flags(machines, result)
     result.settings = deep_merge(_DEFAULTS, result.settings)
     result.settings.setdefault("network", dict(_BACKENDS["vxlan"]))
+    for host in hosts.values():
+        k3s_load_balancers.import_load_balancers(host.variables, result)
+    if result.get("metal_load_balancer"):
+        result.unsupported.pop("ServiceLB", None)
     result.settings.setdefault("datastore", "sqlite" if len(servers) == 1 else "etcd")
     for document in tracked_values:
         result.record_unread_values(document, _ADVICE)
@@ -110,7 +120,10 @@ def _import_shared_options(variables: TrackedValue, result: Imported) -> list[Tr
             for name in ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
         ),
     )
-    config = _parse_yaml_variable(variables["registries_config_yaml"])
+    has_custom_registries = variables["custom_registries"].read_boolean()
+    config = _parse_yaml_variable(
+        variables["custom_registries_yaml" if has_custom_registries else "registries_config_yaml"]
+    )
     registries: dict[str, dict[str, Any]] = {}
     for name, entry in config["mirrors"].entries().items():
         set_nested_value(registries.setdefault(name, {}), "mirrors", entry["endpoint"].read_strings())

@@ -30,7 +30,7 @@ KINDS = (
 #: Stands in for an address that the file lacks. `up` rejects it. Source: RFC 5737.
 _EXAMPLE_ADDRESS = "192.0.2.11"
 _ALGORITHMS = ("RSA-2048", "RSA-3072", "RSA-4096", "ECDSA-P256", "ECDSA-P384")
-_ENDPOINT = re.compile(r"(?:https://)?(?:\[([^\]]+)\]|([^:/]+))(?::([0-9]+))?/?")
+_ENDPOINT = re.compile(r"(?:https?://)?(?:\[([^\]]+)\]|([^:/]+))(?::([0-9]+))?/?")
 _COMPONENTS = {
     "apiServer": "kube-apiserver",
     "controllerManager": "kube-controller-manager",
@@ -157,8 +157,12 @@ def _import_cluster_configuration(document: TrackedValue, result: Imported) -> N
     members = result.groups["etcd"]
     for url in document["etcd.external.endpoints"].items():
         host, port = _parse_endpoint(url)
-        members[f"etcd{len(members) + 1}"] = {"ansible_host": host}
-        if port != 2379:
+        if not _ENDPOINT.fullmatch(url.read_text()) or re.fullmatch(r"localhost|127\.[0-9.]+|::1", host):
+            url.reject("it names no machine; add etcd's machines to the group etcd")
+            continue
+        if {"ansible_host": host} not in members.values():
+            members[f"etcd{len(members) + 1}"] = {"ansible_host": host}
+        if port != 2379 or url.read_text().startswith("http://"):
             url.reject("the machine was imported, but etcd always serves HTTPS on port 2379")
 
 

@@ -5,6 +5,7 @@ Source: kubespray's inventory/sample, docs/ansible/vars.md and roles/kubespray_d
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from kubeforge.config import metal, schema
@@ -166,31 +167,69 @@ def _import_metallb(variables: TrackedValue, result: Imported) -> None:
     if not variables["metallb_enabled"].read_boolean():
         return
     config = variables["metallb_config"]
-    pools = []
-    for name, source in config["address_pools"].entries().items():
-        pool: dict[str, Any] = {"addresses": source["ip_range"].read_strings()}
-        if source["avoid_buggy_ips"].read_boolean():
-            pool["avoid_buggy_addresses"] = True
-        if name == metal.POOL:
-            source["auto_assign"].accept_if_one_of(True)
-            set_nested_value(result.settings, "metal_load_balancer", pool)
-        else:
-            pools.append(
-                {"name": name, **pool, "auto_assign": source["auto_assign"].read_boolean(default=True)}
-            )
-    set_nested_value(result.settings, "metal_load_balancer.pools", pools)
+    if not config:
+        _import_flat_metallb_variables(variables, result)
+        return
+    _import_pools(
+        {name: _pool_fields(source) for name, source in config["address_pools"].entries().items()}, result
+    )
     names = list(config["address_pools"].entries())
     if config["layer2"]:
         for layer2_pool in config["layer2"].items():
             layer2_pool.accept_if_one_of(*names)
         config["layer3"].reject("all pools are announced on layer 2; set network.bgp to use BGP instead")
         return
+    _import_peers(
+        config["layer3.metallb_peers"].entries().values(), config["layer3.defaults.peer_port"], names, result
+    )
+
+
+def _import_flat_metallb_variables(variables: TrackedValue, result: Imported) -> None:
+    """Import the variables that kubespray had before `metallb_config`."""
+    pools = {}
+    if variables["metallb_ip_range"]:
+        pools[variables["metallb_pool_name"].read_text() or metal.POOL] = _pool_fields(variables, "metallb_")
+    protocol = variables["metallb_protocol"].read_scalar(only=("layer2", "bgp")) or "layer2"
+    for name, source in variables["metallb_additional_address_pools"].entries().items():
+        pools[name] = _pool_fields(source)
+        if source["protocol"].read_text() not in ("", protocol):
+            source["protocol"].reject(f"all pools are announced in the same way, with {protocol}")
+    _import_pools(pools, result)
+    if protocol == "bgp":
+        _import_peers(variables["metallb_peers"].items(), TrackedValue(None), list(pools), result)
+
+
+def _pool_fields(source: TrackedValue, prefix: str = "") -> dict[str, Any]:
+    pool: dict[str, Any] = {"addresses": source[f"{prefix}ip_range"].read_comma_separated()}
+    if source[f"{prefix}avoid_buggy_ips"].read_boolean():
+        pool["avoid_buggy_addresses"] = True
+    return pool | {"auto_assign": source[f"{prefix}auto_assign"].read_boolean(default=True)}
+
+
+def _import_pools(pools: dict[str, dict[str, Any]], result: Imported) -> None:
+    named_pools = []
+    for name, pool in pools.items():
+        if name == metal.POOL and pool["auto_assign"]:
+            del pool["auto_assign"]
+            set_nested_value(result.settings, "metal_load_balancer", pool)
+        else:
+            # Kubespray's examples have underscores, which are not valid in the names of pools.
+            valid_name = name.replace("_", "-").lower()
+            if valid_name != name:
+                result.unsupported[f"the name of the address pool {name}"] = (
+                    f"Services select it as {valid_name}"
+                )
+            named_pools.append({"name": valid_name, **pool})
+    set_nested_value(result.settings, "metal_load_balancer.pools", named_pools)
+
+
+def _import_peers(
+    sources: Iterable[TrackedValue], default_port: TrackedValue, names: list[str], result: Imported
+) -> None:
     peers = []
-    for source in config["layer3.metallb_peers"].entries().values():
+    for source in sources:
         peer = {"address": source["peer_address"].read_text(), "asn": source["peer_asn"].read_scalar()}
-        set_nested_value(
-            peer, "port", (source["peer_port"] or config["layer3.defaults.peer_port"]).read_scalar()
-        )
+        set_nested_value(peer, "port", (source["peer_port"] or default_port).read_scalar())
         set_nested_value(peer, "password", source["password"].read_text())
         result.copy_scalar_setting("network.bgp.asn", source["my_asn"])
         if set(source["address_pool"].read_strings()) != set(names):

@@ -70,7 +70,7 @@ class Imported(msgspec.Struct, kw_only=True):
         """Return the text of the inventory."""
         lines = [f"# Converted from {origin}. docs/settings.md lists the settings under `kubeforge`."]
         if self.unsupported:
-            lines += ["#", "# Not imported, because KubeForge has no equivalent:"]
+            lines += ["#", "# Not imported:"]
             for line in self.unsupported_lines():
                 printable_line = "".join(char if char.isprintable() else " " for char in line)
                 lines += textwrap.wrap(printable_line, 105, initial_indent="#   ", subsequent_indent="#     ")

@@ -224,3 +224,69 @@ def test_import_rejects_file_of_wrong_kind(tmp_path: Path, capsys: pytest.Captur
     ):
         assert main.run(["init", "-o", str(tmp_path / "new.yml"), "--from", *arguments]) == 3
         assert expected in capsys.readouterr().err
+
+
+K3S_WITH_KUBE_VIP = """
+    all:
+      children:
+        master: {hosts: {10.0.0.1: {}, 10.0.0.2: {}, 10.0.0.3: {}}}
+        node: {hosts: {10.0.0.4: {}}}
+      vars:
+        ansible_user: "{{ missing_user }}"
+        apiserver_endpoint: 10.0.0.9
+        k3s_node_ip: "{{ ansible_facts['eth0']['ipv4']['address'] }}"
+        extra_server_args: "--node-ip={{ k3s_node_ip }} --disable traefik --tls-san {{ apiserver_endpoint }}"
+        extra_agent_args: "{{ missing_arguments }}"
+        metal_lb_ip_range: 10.0.0.80-10.0.0.90
+"""
+
+
+def test_k3s_groups_master_and_node_are_imported_and_unevaluable_values_listed(tmp_path, capsys):
+    inventory, output = convert_inventory("k3s-ansible", K3S_WITH_KUBE_VIP, tmp_path, capsys)
+    settings = inventory.settings
+    assert (len(inventory.control_plane), [machine.address for machine in inventory.workers]) == (
+        3,
+        ["10.0.0.4"],
+    )
+    assert (str(settings.api.vip), settings.metal_load_balancer.addresses) == (
+        "10.0.0.9",
+        ("10.0.0.80-10.0.0.90",),
+    )
+    assert not settings.gateway.enabled and "ServiceLB" not in output
+    for name in ("ansible_user", "k3s_node_ip", "extra_agent_args"):
+        assert f"{name}: cannot be evaluated" in output
+
+
+def test_kubespray_metallb_ip_range_is_imported_although_other_values_cannot_be_evaluated(tmp_path, capsys):
+    content = """
+        all:
+          children:
+            kube_control_plane:
+              hosts: {one: {ansible_host: 10.0.0.1, ip: "{{ ansible_default_ipv4.address }}"}}
+          vars:
+            dns_domain: "{{ missing }}"
+            metallb_enabled: true
+            metallb_ip_range: [10.0.0.50-10.0.0.59]
+            metallb_additional_address_pools:
+              extra_pool: {ip_range: [10.0.0.60/30], protocol: layer2, auto_assign: false}
+    """
+    inventory, output = convert_inventory("kubespray", content, tmp_path, capsys)
+    balancer = inventory.settings.metal_load_balancer
+    assert balancer.addresses == ("10.0.0.50-10.0.0.59",) and "metallb_" not in output
+    assert [(pool.name, pool.auto_assign) for pool in balancer.pools] == [("extra-pool", False)]
+    assert "dns_domain: cannot be evaluated" in output and "ip: cannot be evaluated" in output
+
+
+def test_kubeadm_etcd_url_of_any_scheme_becomes_an_address(tmp_path, capsys):
+    endpoints = '"http://10.100.0.10:2379", "http://127.0.0.1:2379", "unix:///run/etcd.sock"'
+    content = KUBEADM.replace('"https://10.100.0.10:2379"', endpoints)
+    inventory, output = convert_inventory("kubeadm", content, tmp_path, capsys)
+    assert [machine.ssh_host for machine in inventory.etcd] == ["10.100.0.10"]
+    assert "always serves HTTPS" in output and output.count("it names no machine") == 2
+
+
+def test_k0sctl_private_interface_is_explained_unless_the_address_is_known(tmp_path, capsys):
+    content = K0SCTL.replace("- role: controller", "- privateInterface: eth1\n          role: controller")
+    output = " ".join(convert_inventory("k0sctl", content, tmp_path, capsys)[1].split())
+    assert "[1].privateInterface: set this machine's kubeforge_address to its address on eth1" in output
+    assert "[2].privateInterface" not in output and "no equivalent" not in output
