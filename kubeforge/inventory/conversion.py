@@ -40,7 +40,8 @@ def import_installer_file(kind: str, sources: model.Sources) -> Imported:
             )
         return importer(documents)
     reader = load.open_reader(sources)
-    reader.unevaluable_variables = unevaluable = {}
+    unevaluable: dict[str, str] = {}
+    reader.unevaluable_variables = unevaluable
     result = _import_kubespray(reader) if kind == "kubespray" else _import_k3s(reader)
     result.unsupported |= {name: f"cannot be evaluated: {reason}" for name, reason in unevaluable.items()}
     if reader.problems:

@@ -14,7 +14,7 @@ from control_plane.lib.gateway import certificate_validation
 from control_plane.lib.gateway.model import ANY, CABundle, content_hash
 from control_plane.lib.gateway.nginx import snippets
 from control_plane.lib.gateway.nginx.directives import NO_HOST_OPTIONS, HostOptions
-from control_plane.lib.gateway.nginx.options import Options, secret_key
+from control_plane.lib.gateway.nginx.options import PREFIX, Options, secret_key
 
 
 class Hosts:
@@ -68,8 +68,8 @@ class Hosts:
     def _load_client_ca(self, namespace: str, name: str) -> CABundle:
         if "/" in name and name not in self.shared_client_cas:
             raise ValueError(
-                f"auth-tls-secret names the Secret {name} of another namespace; copy it to this namespace, "
-                "or list it in the setting gateway.shared_client_cas"
+                f"{PREFIX}auth-tls-secret names the Secret {name} of another namespace; copy it to this "
+                "namespace, or list it in the setting gateway.shared_client_cas"
             )
         if (key := secret_key(name, namespace)) in self._loaded_cas:
             return self._loaded_cas[key]

@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from control_plane.lib.gateway.nginx import options
 from control_plane.lib.gateway.nginx.options import PREFIX
 from tests.unit.control_plane.lib.gateway.test_ingress_plan import ingress_path
 
@@ -223,3 +224,27 @@ def test_proxy_redirect_annotation_rewrites_location_header_prefix(proxy):
         proxy, ingress("h.example", proxy_redirect_from="http://inner:8080/", proxy_redirect_to="/app/")
     )
     assert proxy.send_request() == (302, "/app/a?b")
+
+
+def test_location_that_only_tunes_responses_closes_only_its_own_paths(proxy):
+    item = ingress(
+        "h.example",
+        server_snippet="location /static/ { expires 1y; }",
+        configuration_snippet="client_max_body_size 10; add_header X-Cache $upstream_cache_status;",
+    )
+    (fault,) = proxy.serve_ingresses_and_gateways(item).faults
+    assert fault.message.endswith("location /static/ (its paths get 404), add_header X-Cache")
+    assert [proxy.pod(path) for path in ("/", "/static/a.css")] == ["a", "404"]
+    assert proxy.pod(method="POST", body=b"x" * 11) == "413"
+
+
+def test_variables_of_auth_request_set_in_an_auth_snippet_are_empty_in_the_sign_in_url():
+    """Vouch Proxy documents these annotations."""
+    annotations = {
+        f"{PREFIX}auth-url": "https://sso.example/validate",
+        f"{PREFIX}auth-signin": "https://sso.example/login?error=$failure&url=$request_uri",
+        f"{PREFIX}auth-snippet": "auth_request_set $failure $upstream_http_x_failure;",
+    }
+    parsed, unread = options.parse(annotations, "default")
+    assert not unread
+    assert parsed.access.external.sign_in.startswith("https://sso.example/login?error=&url=$request_uri")

@@ -15,7 +15,7 @@ import msgspec
 from control_plane.api import memo
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway.model import Protocol
-from control_plane.lib.gateway.nginx import paths, snippets, values
+from control_plane.lib.gateway.nginx import paths, snippets, values, variables
 from control_plane.lib.gateway.nginx.values import choice_parser, number_parser, parse_boolean
 
 PREFIX = "nginx.ingress.kubernetes.io/"
@@ -407,7 +407,14 @@ def _read_external_auth(read_annotation: _AnnotationReader) -> ExternalAuth | No
     url = read_annotation("auth-url", values.parse_url, None)
     if url is None:
         return None
-    sign_in = read_annotation("auth-signin", values.parse_host_template, "")
+    snippet = read_annotation("auth-snippet", snippets.snippet_parser("auth"), snippets.EMPTY)
+    sign_in = read_annotation(
+        "auth-signin",
+        lambda value: values.parse_host_template(
+            variables.remove_variables(value, snippet.assigned_variables)
+        ),
+        "",
+    )
     parameter = read_annotation("auth-signin-redirect-param", values.parse_token, "rd")
     if sign_in and f"&{parameter}=" not in sign_in.replace("?", "&"):
         sign_in += f"{'&' if '?' in sign_in else '?'}{parameter}=$scheme://$http_host$escaped_request_uri"
@@ -420,7 +427,7 @@ def _read_external_auth(read_annotation: _AnnotationReader) -> ExternalAuth | No
         read_annotation("auth-request-redirect", values.parse_request_template, "$request_uri"),
         read_annotation("auth-response-headers", values.parse_header_names, ()),
         read_annotation("auth-always-set-cookie", parse_boolean, False),
-        read_annotation("auth-snippet", snippets.snippet_parser("auth"), snippets.EMPTY).headers,
+        snippet.headers,
     )
 
 

@@ -126,6 +126,7 @@ class _SnippetReader:
         self._unanswered_locations: list[Step] = []
         self._methods: tuple[str, ...] = ()
         self._body_size = 0
+        self._empty_variables: set[str] = set()
         self._ignored: list[str] = []
         self._open_blocks: list[str] = []
         self._has_open_rewrite = False
@@ -147,7 +148,9 @@ class _SnippetReader:
             tuple(filter(None, self._unlogged_blocks)),
             self._methods,
             self._body_size,
-            snippet_variables.assigned_names(directives),
+            frozenset(self._empty_variables)
+            if self._context == "auth"
+            else snippet_variables.assigned_names(directives),
             tuple(dict.fromkeys(self._ignored)),
         )
 
@@ -157,6 +160,10 @@ class _SnippetReader:
             if block is not None:
                 is_supported = self._context != "auth" and self._read_block(directive, block, conditions)
             elif harmless_directives.is_built_in(name, arguments):
+                is_supported = True
+            elif self._context == "auth" and name == "auth_request_set" and len(arguments) == 2:
+                # NGINX never runs it for the authentication request itself, so the variable stays empty.
+                self._empty_variables.add(arguments[0].removeprefix("$"))
                 is_supported = True
             elif self._context == "auth":
                 is_supported = (
@@ -216,6 +223,10 @@ class _SnippetReader:
                 raise ValueError(
                     "the block for / would serve no pod; move its content to configuration-snippet"
                 )
+            is_prefix = block_directive.arguments[0].startswith(("/", "^~"))
+            if is_prefix and not any(child.name == "internal" for child in block):
+                # NGINX would prefer a longer path of the Ingress, so this may hide more than it did there.
+                self._ignored.append(f"location {block_directive.arguments[-1][:60]} (its paths get 404)")
             self._unanswered_locations.append(Step(404, "", False, (*outer_conditions, condition), "block"))
         return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from urllib.parse import quote
 
 from control_plane.lib.gateway.escaping import escape_log_format
@@ -85,6 +85,10 @@ def rename_variables(template: str, new_names: Mapping[str, str]) -> str:
         return f"${{{new_names[name]}}}" if name in new_names else match[0]
 
     return _VARIABLE.sub(rename_variable, template)
+
+
+def remove_variables(template: str, names: Container[str]) -> str:
+    return _VARIABLE.sub(lambda match: "" if match[1].strip("{}") in names else match[0], template)
 
 
 def validate_request_template(template: str) -> str:
