@@ -6,7 +6,9 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.node.gateway.__main__ import FLAG_SET, settings_from_flags
+from kubeforge import errors
 from kubeforge.config import gateway
+from kubeforge.inventory import load
 
 
 @pytest.mark.parametrize("name", ["trusted_proxies", "proxy_protocol_sources"])
@@ -29,3 +31,21 @@ def test_shared_client_cas_are_secret_names_on_the_ingress_class():
     settings = gateway.GatewaySettings(enabled=True, shared_client_cas=("pki/staff", "staff"))
     assert [key for key, _ in gateway.validate_settings(settings)] == ["shared_client_cas"]
     assert settings.class_annotations == {"kubeforge.io/shared-client-cas": "pki/staff,staff"}
+
+
+def test_inventory_rejects_proxy_protocol_sources_that_include_a_machine(tmp_path):
+    path = tmp_path / "inventory.yml"
+    path.write_text(
+        "all:\n  children: {control_plane: {hosts: {cp1: {ansible_host: 192.0.2.11}}}}\n"
+        "  vars: {kubeforge: {gateway: {enabled: true, proxy_protocol_sources: [192.0.2.0/24]}}}\n"
+    )
+    with pytest.raises(errors.ConfigError) as caught:
+        load.load(path)
+    assert "overlaps machine cp1" in " ".join(caught.value.problems)
+    path.write_text(path.read_text().replace("192.0.2.0/24", "192.0.2.5"))
+    assert load.load(path).settings.gateway.proxy_protocol_sources == ("192.0.2.5",)
+
+
+def test_empty_flags_trust_no_proxy():
+    settings = settings_from_flags(FLAG_SET.parse(["--trusted-proxies=", "--proxy-protocol-sources="]))
+    assert (settings.trusted_proxies, settings.proxy_protocol_sources) == ((), ())
