@@ -90,6 +90,9 @@ FEATURES = {
             "gateway.default_certificate": "default/fallback",
             "gateway.external_names": True,
             "gateway.access_log": False,
+            "gateway.trusted_proxies": ["203.0.113.0/24"],
+            "gateway.proxy_protocol_sources": ["203.0.113.10"],
+            "gateway.shared_client_cas": ["default/client-ca"],
         }
     ),
     "dns": Feature(
