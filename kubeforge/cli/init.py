@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+import socket
 from pathlib import Path
 from typing import Annotated
 
@@ -10,6 +13,7 @@ import typer
 from kubeforge import errors, resources
 from kubeforge.cli import common, init_from
 from kubeforge.config import providers
+from kubeforge.inventory import this_computer
 
 DEFAULT_TEMPLATE = "templates/inventory.yml"
 _PROVIDERS = (*providers.CLOUDS, "libvirt")
@@ -64,10 +68,19 @@ def init(
         ),
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")] = False,
+    this_machine: Annotated[
+        bool,
+        typer.Option(
+            "--this-machine",
+            help="Write an inventory for a single-node cluster on this computer, without SSH.",
+        ),
+    ] = False,
 ) -> None:
     """Write a commented inventory for your machines, VMs or a cloud, or convert another installer's file."""
     if provider and provider not in _PROVIDERS:
         raise errors.ConfigError([f"provider {provider} is not one of {', '.join(_PROVIDERS)}"])
+    if this_machine and (provider or origin):
+        raise errors.ConfigError(["--this-machine cannot be combined with --provider or --from"])
     if corefile and not origin:
         raise errors.ConfigError(
             ["--corefile requires --from"], hint="run: kubeforge init --from KIND FILE --corefile FILE"
@@ -83,11 +96,38 @@ def init(
             [f"{file} is ignored, because --output names the file to write; to convert it, add --from"]
         )
     init_from.refuse_to_overwrite(target, force=force)
+    if this_machine:
+        _write_for_this_computer(target)
+        return
     init_from.save_with_schema(
         target, _template_for_provider(provider) if provider else resources.path(DEFAULT_TEMPLATE).read_text()
     )
     todo_hint = _FIRST_EDITS.get(provider, "Set the region, and restrict ssh_from and api_from")
     common.print_lines([f"Wrote {target}. {todo_hint}, then run: {init_from.plan_command(target)}"])
+
+
+def _write_for_this_computer(target: Path) -> None:
+    try:
+        addresses = this_computer.addresses()
+    except OSError as error:
+        raise errors.ConfigError([f"this computer cannot be a machine of the cluster: {error}"]) from error
+    if not addresses:
+        raise errors.ConfigError(
+            ["this computer has no network address except loopback"], hint="connect it to a network"
+        )
+    label = socket.gethostname().partition(".")[0].lower()
+    name = re.sub("[^a-z0-9]+", "-", label)[:63].strip("-")
+    name = "node1" if name in ("", "localhost") else name
+    text = resources.path("templates/local.yml").read_text()
+    text = text.replace("NODE_NAME", name).replace("NODE_ADDRESS", addresses[0])
+    if ":" in addresses[0]:
+        text += "\n      # This computer has no IPv4 route.\n      pod_cidr: fd00:10:244::/56\n"
+        text += "      service_cidr: fd00:10:96::/112\n"
+    init_from.save_with_schema(target, text)
+    option = "" if target == Path("inventory.yml") else f" -i {shlex.quote(str(target))}"
+    common.print_lines(
+        [f"Wrote {target} for the node {name} at {addresses[0]}. Install it with: kubeforge up{option}"]
+    )
 
 
 def _template_for_provider(provider: str) -> str:

@@ -36,17 +36,18 @@ def ssh(
     cluster_inventory, state = common.open_cluster(inventory)
     machine_lookup.find_machine(cluster_inventory, machine)
     target = machine_lookup.find_machine(provisioning.with_connections(cluster_inventory, state), machine)
-    ssh_path = shutil.which("ssh")
+    if target.is_admin_host:
+        shell = os.environ.get("SHELL") or "/bin/sh"
+        os.execv(shell, [shell, *(["-c", " ".join(command)] if command else [])])
+    options = ["-l", target.ssh_user, *ssh_options.known_hosts_args(state.known_hosts)]
+    options += ["-o", "StrictHostKeyChecking=accept-new", *(["-o", "RemoteCommand=none"] if command else [])]
+    program, *arguments = connection.ssh_command(target, *options)
+    ssh_path = shutil.which(program)
     if ssh_path is None:
         raise errors.MachineError(
-            ["ssh is not installed on this computer"], hint="install the package openssh-client"
+            [f"{program} is not installed on this computer"], hint="install the package openssh-client"
         )
     with contextlib.suppress(errors.StateError):  # ssh reports a host key that it cannot save
         state.create_directory()
-    line = [ssh_path, "-p", str(target.ssh_port), *ssh_options.known_hosts_args(state.known_hosts)]
-    line += ["-o", "StrictHostKeyChecking=accept-new"]
-    if target.ssh_key:
-        line += ssh_options.identity_file_args(target.ssh_key)
-    line += connection.ssh_arguments(target)
-    line += [f"{target.ssh_user}@{target.ssh_host}", *(["--", *command] if command else [])]
-    os.execv(ssh_path, line)
+    destination = f"{target.ssh_user}@{target.ssh_host}"
+    os.execv(ssh_path, [ssh_path, *arguments, destination, *(["--", *command] if command else [])])

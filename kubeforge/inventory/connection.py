@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kubeforge.config import families
-from kubeforge.inventory import model
+from kubeforge.inventory import model, ssh_options
 
 ALIASES = {
     "ansible_host": ("ansible_host", "ansible_ssh_host"),
@@ -70,8 +70,44 @@ def wrap_as_root(machine: model.Machine, command: str) -> tuple[str, str]:
 
 def ssh_arguments(machine: model.Machine) -> list[str]:
     """The inventory's own arguments for ssh, in Ansible's order: the first value of an option wins."""
-    names = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
-    return [argument for name in names for argument in shlex.split(str(machine.variables.get(name) or ""))]
+    values = [str(machine.variables.get(name) or "") for name in _ARGUMENT_VARIABLES]
+    return [argument for value in values for argument in shlex.split(value)]
+
+
+_HOST_KEY_ALIAS = re.compile(r"""-o\s*(["']?)HostKeyAlias[=\s]+([\w.:@-]+)\1(?!\S)""", re.IGNORECASE)
+_ARGUMENT_VARIABLES = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
+
+
+def host_key_alias(machine: model.Machine) -> str:
+    """Return the name under which the inventory pins the machine's host key, if that is not its address."""
+    text = " ".join(str(machine.variables.get(name) or "") for name in _ARGUMENT_VARIABLES)
+    match = _HOST_KEY_ALIAS.search(text)
+    return match[2] if match else ""
+
+
+def with_host_key_alias(variables: Mapping[str, Any], alias: str) -> dict[str, Any]:
+    """Return another machine's variables with its HostKeyAlias replaced by `alias`, which may be empty."""
+    result = dict(variables)
+    for name in _ARGUMENT_VARIABLES:
+        if result.get(name):
+            result[name] = _HOST_KEY_ALIAS.sub("", str(result[name]))
+    if re.fullmatch(r"[\w.:@-]+", alias):  # It comes from the shared state, and ends up in ssh's arguments.
+        others = result.get("ansible_ssh_extra_args") or ""
+        result["ansible_ssh_extra_args"] = f"-o HostKeyAlias={alias} {others}".strip()
+    return result
+
+
+def ssh_command(machine: model.Machine, *first_arguments: str) -> list[str]:
+    """Return ssh with the machine's options, without the destination. `first_arguments` take precedence.
+
+    What the inventory does not set is left to ssh's own configuration.
+    """
+    command = [str(machine.variables.get("ansible_ssh_executable") or "ssh"), *first_arguments]
+    if machine.variables.get("ansible_port"):
+        command += ["-o", f"Port={machine.ssh_port}"]
+    if machine.ssh_key:
+        command += ssh_options.identity_file_args(machine.ssh_key)
+    return [*command, *ssh_arguments(machine)]
 
 
 def proxy_command(machine: model.Machine) -> str:

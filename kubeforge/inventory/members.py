@@ -12,14 +12,17 @@ from collections.abc import Collection
 import msgspec
 
 from kubeforge import errors
-from kubeforge.inventory import hybrid, model, yaml_reader
+from kubeforge.inventory import connection, hybrid, model, this_computer, yaml_reader
 from kubeforge.state import local as states
 
 ROLES = ("control_plane", "etcd", "workers")
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine as of the last `up`. `own` marks a user's machine in a cloud cluster."""
+    """A machine as of the last `up`. `own` marks a user's machine in a cloud cluster.
+
+    `local` marks the machine that was the admin host.
+    """
 
     name: str
     address: str
@@ -30,6 +33,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     user: str = "root"
     size: str = ""
     own: bool = False
+    local: bool = False
+    host_key_alias: str = ""
 
 
 def from_machine(inventory: model.Inventory, machine: model.Machine) -> Member:
@@ -48,6 +53,8 @@ def from_machine(inventory: model.Inventory, machine: model.Machine) -> Member:
         user=machine.ssh_user,
         size=machine.size,
         own=hybrid.is_outside_cloud(machine),
+        local=machine.is_admin_host,
+        host_key_alias=connection.host_key_alias(machine),
     )
 
 
@@ -106,17 +113,33 @@ def remove_members(state: states.ClusterState, names: Collection[str]) -> None:
     _write_members(state, {name: member for name, member in read(state).items() if name not in names})
 
 
+def _is_this_computer(member: Member) -> bool:
+    try:
+        return member.address in this_computer.addresses()
+    except OSError:
+        return False  # It was a Linux machine that had the program, so this is another computer.
+
+
 def to_machine(member: Member, inventory: model.Inventory) -> model.Machine:
     """Return a member as a machine, with the key, jump host and password of a similar remaining one."""
-    similar_machines = [item for item in inventory.machines if hybrid.is_outside_cloud(item) is member.own]
+    # The admin host's variables would make us reset this computer instead of the member.
+    remote_machines = [item for item in inventory.machines if not item.is_admin_host]
+    similar_machines = [item for item in remote_machines if hybrid.is_outside_cloud(item) is member.own]
     same_role_machines = [item for item in similar_machines if set(item.groups) & set(member.groups)]
     similar_machine = next(iter(same_role_machines or similar_machines), None)
     variables = dict(similar_machine.variables) if similar_machine else {}
     connection_vars = {"ansible_host": member.host, "ansible_port": member.port, "ansible_user": member.user}
+    if member.local and _is_this_computer(member):
+        variables = {"ansible_connection": "local"}
+        connection_vars["ansible_user"] = this_computer.user()
+    elif not similar_machine and not member.own:
+        # A single node has lost its last worker, whose key and jump host were probably set for all hosts.
+        inherited = next((item.variables for item in inventory.machines), {})
+        variables = {name: value for name, value in inherited.items() if name != "ansible_connection"}
     return model.Machine(
         name=member.name,
         address=member.address,
         groups=member.groups,
-        variables=variables | connection_vars,
+        variables=connection.with_host_key_alias(variables, member.host_key_alias) | connection_vars,
         labels=hybrid.LABELS if member.own else {},
     )

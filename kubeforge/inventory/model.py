@@ -47,6 +47,11 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
         return "control_plane" in self.groups or "workers" in self.groups
 
     @property
+    def is_admin_host(self) -> bool:
+        """Whether this is the computer that KubeForge runs on, which needs no SSH."""
+        return str(self.variables.get("ansible_connection")).rpartition(".")[2] == "local"
+
+    @property
     def ssh_host(self) -> str:
         return str(self.variables.get("ansible_host") or self.address)
 

@@ -8,6 +8,9 @@ from __future__ import annotations
 import os
 import re
 
+NON_INTERACTIVE_ARGS = ("-o", "RemoteCommand=none", "-o", "RequestTTY=no", "-o", "ClearAllForwardings=yes")
+"""Overrides what users configure for their interactive logins, and what would break our commands."""
+
 
 def escape_path(path: str | os.PathLike[str]) -> str:
     """Return a path as it must be written between double quotes."""

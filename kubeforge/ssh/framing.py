@@ -15,6 +15,7 @@ from typing import Any
 import paramiko
 
 _CHUNK_BYTES = 1 << 18
+_SSH_FAILED = 255
 _MAX_LOGIN_OUTPUT_BYTES = 4096
 """Bytes of the login's own output that are kept for error messages."""
 
@@ -99,8 +100,11 @@ class Command:
         login_stderr, separator, command_stderr = self._stderr.read().partition(self._marker)
         code = self.channel.recv_exit_status()
         self._stdin.close()
+        self.channel.close()
         if not self._unframed_stream.saw_start_marker:
             message = (self._unframed_stream.login_output + login_stderr).decode(errors="replace").strip()
+            if code == _SSH_FAILED:
+                raise paramiko.SSHException(" ".join(message.split()) or "ssh exited before the command ran")
             return code or 1, f"the login shell did not run our command: {' '.join(message.split())}"
         errors = (command_stderr if separator else login_stderr).decode(errors="replace")
         if not self._unframed_stream.saw_end_marker:

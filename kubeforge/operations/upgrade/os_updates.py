@@ -54,6 +54,10 @@ def run(
         with drain_if_needed(wave.machines, settings.drain == "always"):
             run_playbook(wave.machines, "packages")
         rebooting_names = [name for name in wave.machines if _needs_reboot(inventory, state, name)]
+        for machine in inventory.machines:
+            if machine.is_admin_host and machine.name in rebooting_names:
+                rebooting_names.remove(machine.name)
+                progress(machine.name, "needs a reboot; KubeForge is running on it, so reboot it yourself")
         if rebooting_names:
             with drain_if_needed(rebooting_names, settings.drain != "never"):
                 run_playbook(rebooting_names, "reboot")

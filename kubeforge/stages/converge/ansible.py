@@ -1,7 +1,7 @@
 """Runs ansible-playbook as a subprocess and streams its events.
 
-It gets its own configuration, so the user's Ansible settings have no effect. On an interrupt it is asked to
-stop and then killed. It never outlives this process.
+It gets its own configuration; the user's SSH settings arrive as host variables. On an interrupt it is asked
+to stop and then killed. It never outlives this process.
 """
 
 from __future__ import annotations
@@ -11,13 +11,11 @@ import contextlib
 import hashlib
 import io
 import os
-import re
 import shlex
 import signal
 import subprocess
 import sys
 import sysconfig
-import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -27,6 +25,7 @@ import msgspec
 
 from kubeforge import child_processes, errors, resources
 from kubeforge.inventory import ssh_options
+from kubeforge.ssh import masters, processes
 from kubeforge.stages.converge import events
 from kubeforge.state import local as states
 from kubeforge.state import run_logs
@@ -58,6 +57,7 @@ def render_ansible_cfg(state: states.ClusterState, machines: int) -> str:
         "callbacks_enabled": "kubeforge.machine.preload,kubeforge.machine.resident",
         "forks": str(min(max(machines, 2), 64)),
         "gathering": "explicit",
+        "pipelining": "True",  # A local connection with a sudo password passes no input without it.
         "host_key_checking": "True",
         "retry_files_enabled": "False",
         "interpreter_python": "/usr/bin/python3",
@@ -70,7 +70,7 @@ def render_ansible_cfg(state: states.ClusterState, machines: int) -> str:
     options = (
         "-o ControlMaster=auto -o ControlPersist=60s -o ServerAliveInterval=5 -o ServerAliveCountMax=3 "
         f"-o StrictHostKeyChecking=accept-new {shlex.join(ssh_options.known_hosts_args(state.known_hosts))} "
-        "-o PreferredAuthentications=publickey,password -o GSSAPIAuthentication=no"
+        f"{shlex.join(ssh_options.NON_INTERACTIVE_ARGS)}"
     )
     config["ssh_connection"] = {
         "pipelining": "True",
@@ -87,16 +87,7 @@ def render_ansible_cfg(state: states.ClusterState, machines: int) -> str:
 def ssh_control_directory(state: states.ClusterState) -> Path:
     """Return the directory for SSH control sockets."""
     name = hashlib.sha256(os.fsencode(state.root)).hexdigest()[:8]
-    return Path(_socket_root()) / f"kubeforge-{os.getuid()}" / name
-
-
-def _socket_root() -> str:
-    """Return the temporary directory, or /tmp if sockets would have too long or unusual a name in it.
-
-    A socket's path may have 103 bytes on macOS. Ours add up to 88: the directories, a hash and ssh's suffix.
-    """
-    directory = tempfile.gettempdir()
-    return directory if re.fullmatch(r"[\w/.-]{1,15}", directory, re.ASCII) else "/tmp"
+    return Path(processes.socket_root()) / f"kubeforge-{os.getuid()}" / name
 
 
 def create_ssh_control_directory(state: states.ClusterState) -> None:
@@ -117,6 +108,7 @@ def create_ssh_control_directory(state: states.ClusterState) -> None:
 
 def drop_ssh_connections(state: states.ClusterState) -> None:
     """Drop persistent SSH connections, because the addresses may now belong to other machines."""
+    masters.close_idle()
     states.remove_tree(ssh_control_directory(state))
 
 
@@ -156,6 +148,8 @@ def run(
         "KUBEFORGE_EVENTS_FD": str(write_end),
         "LC_ALL": "en_US.UTF-8" if sys.platform == "darwin" else "C.UTF-8",
         "PYTHONUTF8": "1",
+        # A local connection runs the machine's programs with this PATH.
+        "PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/local/sbin:/usr/sbin:/sbin",
     }
     with log_path.open("w", buffering=1, encoding="utf-8") as log:
         log_path.chmod(0o600)

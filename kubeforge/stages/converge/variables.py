@@ -323,6 +323,10 @@ def host_variables(
         ),
         **http_proxy.proxy_variables(inventory, machine),
     }
+    if machine.is_admin_host:
+        result["ansible_pipelining"] = True  # The inventory must not turn it off; see `render_ansible_cfg`.
+    else:
+        result.pop("ansible_connection", None)  # Always OpenSSH, as for our own commands.
     if key := machine.variables.get("ansible_ssh_private_key_file"):
         # Ansible puts this value between double quotes as it is.
         result["ansible_ssh_private_key_file"] = ssh_options.escape_path(str(key))

@@ -168,3 +168,23 @@ def test_ansible_and_its_children_die_with_a_killed_run(tmp_path: Path, state: s
     with subprocess.Popen(arguments) as run, alive_pipe.open() as step:
         run.kill()
         assert select.select([step], [], [], 30)[0], "the step still holds the pipe open"
+
+
+def test_local_connection_passes_input_to_programs_behind_a_sudo_password(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    # Without pipelining, Ansible gives sudo a terminal and drops the input, so the program waits forever.
+    sudo = tmp_path / "sudo"
+    sudo.write_text(
+        '#!/bin/sh\nwhile [ "$1" != -p ]; do shift; done\nprintf %s "$2" >&2\nread -r password\n'
+        '[ "$password" = s3cret ] || exit 1\nshift 4\nexec timeout 30 "$@"\n'
+    )
+    sudo.chmod(0o755)
+    task = {"name": "Create", "kubeforge.machine.files": {"directories": [{"path": f"{tmp_path}/made"}]}}
+    task |= {"become": True, "become_user": "other", "become_exe": str(sudo)}
+    task["vars"] = {"ansible_become_password": "s3cret"}
+    resource_link = tmp_path / "collections"
+    resource_link.symlink_to(resources.path("playbooks/collections"))
+    playbook = write_playbook(tmp_path, task)
+    result = ansible.run(playbook, state, 1, lambda event: None, arguments=("--limit", "m1"))
+    assert not result.failures and (tmp_path / "made").is_dir()

@@ -1,0 +1,139 @@
+"""Asks OpenSSH what its configuration says about a machine, so that only ssh ever parses it.
+
+The inventory needs the user, to know whether to use sudo, and the host name behind an alias.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import pwd
+import re
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from kubeforge.inventory import connection, model
+
+_SYSTEM_DIRECTORY = Path("/etc/ssh")
+_QUERY_SECONDS = 30.0
+"""`Match exec` may run any command."""
+
+
+def query(command: Sequence[str], host: str) -> dict[str, str]:
+    """Return the settings that `command` would use for `host`, or none if ssh fails. Nothing is connected."""
+    try:
+        result = subprocess.run(
+            [command[0], "-G", *command[1:], "--", host],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=_QUERY_SECONDS,
+            check=True,
+        )
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return {}  # The login reports the cause.
+    settings: dict[str, str] = {}
+    for line in result.stdout.splitlines():
+        name, _, value = line.partition(" ")
+        settings[name] = f"{settings[name]}\n{value}" if name in settings else value
+    return settings
+
+
+def _account() -> tuple[str, Path]:
+    """Return this user's name and ssh configuration file. ssh ignores $HOME."""
+    try:
+        entry = pwd.getpwuid(os.getuid())
+    except KeyError:
+        return "", Path(os.devnull)
+    return entry.pw_name, Path(entry.pw_dir, ".ssh/config")
+
+
+def may_set(machine: model.Machine, *keywords: str) -> bool:
+    """Return whether ssh's configuration may have one of these keywords, which saves most queries."""
+    try:
+        arguments = connection.ssh_command(machine)
+    except (ValueError, RuntimeError):
+        return False  # `validate_text` reports unbalanced quotes, and the login an unknown ~user.
+    words = "|".join(keywords)
+    if machine.variables.get("ansible_ssh_executable") or any(
+        re.match(rf"-[Flp]|(-o)?(?i:{words})\b", argument) for argument in arguments
+    ):
+        return True
+    system_files = [_SYSTEM_DIRECTORY / "ssh_config", *_SYSTEM_DIRECTORY.glob("ssh_config.d/*")]
+    pattern = rf"^\s*({words}|include(?!\s+{_SYSTEM_DIRECTORY}/ssh_config\.d/))\b"
+    for file in (_account()[1], *system_files):
+        try:
+            if re.search(pattern, file.read_text(errors="replace"), re.IGNORECASE | re.MULTILINE):
+                return True
+        except OSError:
+            continue
+    return False
+
+
+def configured_user(machine: model.Machine) -> str:
+    """Return the user that ssh's configuration names for the machine, if any."""
+    if not may_set(machine, "user"):
+        return ""
+    command = connection.ssh_command(machine)
+    user = query(command, machine.ssh_host).get("user", "")
+    own_name, file = _account()
+    if user != own_name or user == "root":
+        return user
+    # This is also ssh's default, whereas ours is root. So ask again with root as the default.
+    for argument, following in zip(command, [*command[1:], ""], strict=True):
+        if argument.startswith("-F"):
+            file = Path(argument[2:] or following).expanduser().absolute()
+    with tempfile.NamedTemporaryFile("w", prefix="kubeforge-") as wrapper:
+        wrapper.write(f'Include "{file}"\nUser root\n')
+        wrapper.flush()
+        return query([*command, "-F", wrapper.name], machine.ssh_host).get("user", user)
+
+
+def resolve_alias(name: str, variables: dict[str, Any]) -> str:
+    """Return the host name that ssh connects to for the inventory's host `name`.
+
+    If ssh has settings for `name` and `variables` has no ansible_host, this sets it, so that they apply.
+    """
+    machine = model.Machine(name=name, address=name, groups=(), variables=variables)
+    if not variables.get("ansible_host") and _has_own_settings(machine):
+        variables["ansible_host"] = name
+    host = machine.ssh_host
+    if _is_address(host) or not may_set(machine, "hostname"):
+        return host
+    return query(connection.ssh_command(machine), host).get("hostname", host)
+
+
+def configured_login(machine: model.Machine) -> dict[str, Any]:
+    """Return the user and port that the inventory leaves to ssh's configuration, as host variables."""
+    variables: dict[str, Any] = {}
+    if not machine.variables.get("ansible_user") and (user := configured_user(machine)) not in ("", "root"):
+        variables["ansible_user"] = user
+    if not machine.variables.get("ansible_port") and may_set(machine, "port"):
+        port = int(query(connection.ssh_command(machine), machine.ssh_host).get("port", "22"))
+        if port != 22:
+            variables["ansible_port"] = port
+    return variables
+
+
+def _has_own_settings(machine: model.Machine) -> bool:
+    """Return whether a block applies to the machine's name. Otherwise it is reached by its address."""
+    if not may_set(machine, r"host(?!\s+\*\s*$)", "match", "hostname"):
+        return False
+    command = connection.ssh_command(machine)
+    own, general = query(command, machine.name), query(command, "kubeforge.invalid")
+    if own.get("hostname", machine.name).lower() != machine.name.lower():
+        return True
+    ignored = ("host", "hostname", "controlpath", "userknownhostsfile")  # These may contain the name.
+    return any(own.get(key) != general.get(key) for key in own.keys() - ignored)
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,32 @@
+# A KubeForge inventory for a single-node cluster on this computer. docs/settings.md lists all settings.
+# Preview it with `kubeforge plan`, and apply it with `kubeforge up`.
+all:
+  children:
+    control_plane:
+      hosts:
+        "NODE_NAME":
+          ansible_connection: local
+          ansible_host: "NODE_ADDRESS"  # must not change while the cluster exists
+    # Other machines are reached over SSH. For more control-plane machines, see docs/operate.md.
+    # workers:
+    #   hosts:
+    #     w1: {ansible_host: 192.0.2.21, ansible_user: root}  # example
+
+  vars:
+    kubeforge:
+      name: my-cluster
+
+      # An HA control plane needs etcd. `up` moves the data when you change this.
+      datastore: sqlite
+
+      # Back up the cluster every night (UTC). Backups stay on this computer unless you set a target.
+      backup:
+        schedule: "30 3 * * *"
+
+      # Download supported releases of containerd, runc and the CNI plugins.
+      software:
+        source: upstream            # or distribution, whose packages may be past end of life
+
+      # Serve Ingresses and Gateways on ports 80 and 443.
+      gateway:
+        enabled: true
