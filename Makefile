@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help venv up down status plan docs lock format clean lint lint-quick lint-ansible test test-tier2 test-all \
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
-	test-flannel test-opensearch test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
+	test-flannel test-opensearch test-terraform test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
 	test-growth test-growth-sample test-convergence test-convergence-sample test-cloud fuzz collection bench coverage coverage-report audit release
 
 help:  ## lists these targets
@@ -133,7 +133,7 @@ TIER1 := lint test-unit test-sqlite test-single-node
 TIER2 := test-system test-parity-replay test-chaos-loopback test-growth-sample test-roles test-ha test-convergence-sample
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
 	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-growth test-chaos test-opensearch \
-	test-convergence
+	test-convergence test-terraform
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -231,6 +231,13 @@ OPENSEARCH ?= .cache/opensearch/bin/opensearch
 
 test-opensearch: $(STAMP) $(OPENSEARCH)  ## the log shipper against a real OpenSearch; needs micromamba or OPENSEARCH=.../bin/opensearch
 	OPENSEARCH=$(OPENSEARCH) $(BIN)/pytest -q tests/opensearch
+
+.cache/opentofu/bin/tofu:
+	@command -v micromamba >/dev/null || { echo "install micromamba, or put tofu on the PATH"; exit 1; }
+	micromamba create -q -y -p $(CURDIR)/.cache/opentofu -c conda-forge opentofu=1.11.5
+
+test-terraform: $(STAMP) $(APT_STAMP) $(if $(shell command -v tofu),,.cache/opentofu/bin/tofu)  ## the Terraform example with OpenTofu; needs micromamba or tofu
+	$(BIN)/pytest -q tests/component/kubeforge/test_terraform_example.py
 
 test-parity: $(STAMP) $(APT_STAMP) $(UPSTREAM_BIN)/kubelet  ## the same scenarios on upstream's binaries and ours; RECORD=1 records, PARITY=kubelet selects an area
 	PARITY_RECORD=$(RECORD) $(BIN)/pytest -q -rP tests/parity/$(PARITY) -m tier3

@@ -17,6 +17,7 @@ nav:
       - adopt.md
       - coming-from.md
       - libvirt.md
+      - terraform.md
       - cloud.md
   - Operations:
       - operate.md

@@ -27,7 +27,7 @@ jobs:
           - suites: test-aarch64
             packages: qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
-          - suites: test-parity test-opensearch
+          - suites: test-parity test-opensearch test-terraform
           - suites: test-chaos test-growth
           - suites: test-convergence
     runs-on: ubuntu-24.04
