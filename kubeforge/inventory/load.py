@@ -10,7 +10,6 @@ import functools
 import ipaddress
 import re
 import socket
-import sys
 import typing
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -29,14 +28,12 @@ from kubeforge.inventory import (
     kubespray,
     labels_and_taints,
     local_pools,
-    machine_addresses,
+    locator,
     members,
     model,
     plugin_values,
     pool_sizes,
     source_locations,
-    ssh_config,
-    this_computer,
     validate,
     validate_provisioned,
     validate_text,
@@ -52,7 +49,6 @@ if typing.TYPE_CHECKING:
 Resolve = Callable[[str], str]
 KUBEFORGE_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _HINT = "correct the inventory; nothing was changed"
-_CREATED_MACHINES_NEED_SSH = "machines that KubeForge creates are reached with ssh; remove this variable"
 _GROUP_TYPO_SIMILARITY, _VARIABLE_TYPO_SIMILARITY = 0.8, 0.88
 """The similarity at which a name counts as a typo. Kubespray's `kubelet_address` must stay below it."""
 
@@ -114,8 +110,9 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
     resolve_host = resolve_host or functools.partial(
         resolve_hostname, version=settings.pod_cidr.first.version
     )
-    if settings.provider not in ("local", "libvirt"):  # Their machines get KubeForge's own user and key.
-        reader.connection_defaults = ansible_config.read()
+    reader.locator.are_machines_created = settings.provider in ("local", "libvirt")
+    if not reader.locator.are_machines_created:
+        reader.locator.defaults = ansible_config.read()
     counts = {pool.name: pool.count for pool in pool_sizes.provider_pools(settings)}
     if clouds.is_cloud_provider(settings):
         inventory = _cloud_inventory(reader, path, settings, raw, resolve_host)
@@ -126,7 +123,8 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
         )
         if settings.local.pools or settings.hosted_settings.pools:
             inventory = _with_pool_machines(reader, inventory)
-    _reject_endangered_files(reader, inventory, sources)
+    for name, problem in locator.endangered_files(inventory, sources):
+        reader.add_problem((*reader.host_key_path(name), "ansible_connection"), problem)
     if not reader.problems:
         reader.problems += validate.validate_inventory(inventory, reader.locate_key)
         inventory = _with_invalid_values(reader, inventory, raw)
@@ -141,24 +139,6 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
         unread=reader.unread_variables,
         prefers_dns_pods=network_plugins.needs_dns_pods(settings) and not has_dns_provider,
     )
-
-
-def _reject_endangered_files(reader: Reader, inventory: model.Inventory, sources: model.Sources) -> None:
-    """Reject a local machine whose `down` would delete the admin host's own files."""
-    machine = next((machine for machine in inventory.machines if machine.is_admin_host), None)
-    if machine is None:
-        return
-    paths = [("the inventory", Path(path)) for path in sources.paths]
-    paths += [("the state", states.ClusterState.for_inventory(inventory.path, inventory.settings.name).root)]
-    paths += [("KubeForge itself", Path(path)) for path in (sys.prefix, __file__)]
-    paths += [("an SSH key", other.ssh_key) for other in inventory.machines if other.ssh_key]
-    for what, path in paths:
-        if directory := this_computer.endangered_directory(path):
-            reader.add_problem(
-                (*reader.host_key_path(machine.name), "ansible_connection"),
-                f"{what} is in {directory}, which `up` overwrites and `down` deletes on this computer; "
-                "move it, for example to /srv/kubeforge",
-            )
 
 
 def _with_invalid_values(
@@ -298,9 +278,7 @@ class Reader:
         self.unevaluable_variables: dict[str, str] | None = None
         """If it is set, it collects why variables cannot be evaluated, instead of `problems`."""
         self.locate_key = reading.locations.locate_key
-        self.connection_defaults: ansible_config.ConnectionDefaults | None = None
-        """The settings of ansible.cfg, if the listed hosts are the user's own machines."""
-        self._admin_host_name = ""
+        self.locator = locator.Locator(self.add_problem)
         self._checked_variable_names: set[str] = set()
         self._variables_by_host: dict[str, Variables] = {}
         self.roles_by_machine: dict[str, tuple[str, ...]] = {}
@@ -509,7 +487,7 @@ class Reader:
             self._parsed_inventory.variables(machine.name), ("all", "vars")
         )
         if msgspec.structs.replace(machine, variables=merged_variables).is_admin_host:
-            self.add_problem(("all", "vars", "ansible_connection"), _CREATED_MACHINES_NEED_SSH)
+            self.add_problem(("all", "vars", "ansible_connection"), locator.CREATED_MACHINES_NEED_SSH)
         kubelet = self._decode_kubelet_settings(merged_variables, ("all", "vars"))
         if machine.kubelet != kubelets.KubeletSettings():
             kubelet = machine.kubelet
@@ -549,8 +527,9 @@ class Reader:
                 merged_variables.setdefault("kubeforge_address", addresses)
             if kubespray.BASTION in self.hosts and "ansible_ssh_common_args" not in merged_variables:
                 merged_variables["ansible_ssh_common_args"] = self._bastion_ssh_args(merged_variables)
-        if self.connection_defaults:
-            self.connection_defaults.apply(merged_variables)
+        if self.locator.defaults:
+            self.locator.defaults.apply(merged_variables)
+            self.unread_variables |= self.locator.defaults.ignored
         self._reject_invalid_connection(merged_variables, host_keys)
         labels = labels_and_taints.parse_labels(
             self.add_problem, merged_variables.pop("kubeforge_node_labels", None), host_keys
@@ -559,7 +538,7 @@ class Reader:
             self.add_problem, merged_variables.pop("kubeforge_node_taints", None), host_keys
         )
         kubelet = self._decode_kubelet_settings(merged_variables, host_keys)
-        address, second_address = self._locate_machine(name, merged_variables, host_keys, resolve)
+        address, second_address = self.locator.locate(name, merged_variables, host_keys, resolve)
         return model.Machine(
             name=name,
             address=address,
@@ -570,54 +549,6 @@ class Reader:
             taints=taints,
             kubelet=kubelet,
         )
-
-    def _locate_machine(
-        self, name: str, variables: dict[str, Any], host_keys: source_locations.Keys, resolve: Resolve
-    ) -> tuple[str, str]:
-        """Return a machine's addresses, and add to `variables` what ssh's configuration says about it."""
-        machine = model.Machine(name=name, address="", groups=(), variables=variables)
-        if machine.is_admin_host:
-            return self._locate_admin_host(name, variables, host_keys, resolve)
-        if self.connection_defaults is None:
-            return machine_addresses.choose_addresses(self.add_problem, name, variables, host_keys, resolve)
-        self.unread_variables |= self.connection_defaults.ignored
-        hostname = ssh_config.resolve_alias(name, variables)
-        addresses = machine_addresses.choose_addresses(
-            self.add_problem, name, variables, host_keys, lambda alias: resolve(hostname)
-        )
-        variables |= ssh_config.configured_login(msgspec.structs.replace(machine, address=addresses[0]))
-        return addresses
-
-    def _locate_admin_host(
-        self, name: str, variables: dict[str, Any], host_keys: source_locations.Keys, resolve: Resolve
-    ) -> tuple[str, str]:
-        """Return the addresses of a machine with a local connection, which must really be this computer."""
-        keys = (*host_keys, "ansible_connection")
-        if self.connection_defaults is None:
-            self.add_problem(keys, _CREATED_MACHINES_NEED_SSH)
-        elif self._admin_host_name:
-            self.add_problem(keys, f"only one machine can be local, and {self._admin_host_name} already is")
-        self._admin_host_name = self._admin_host_name or name
-        try:
-            own_addresses = this_computer.addresses()
-        except OSError as error:
-            self.add_problem(keys, f"this computer cannot be a machine of the cluster: {error}")
-            return "", ""
-        if not own_addresses:
-            self.add_problem(keys, "this computer has no network address except loopback; give it one")
-            return "", ""
-        variables["ansible_user"] = this_computer.user()
-        if this_computer.is_loopback(str(variables.get("ansible_host") or "localhost")):
-            variables["ansible_host"] = own_addresses[0]
-        addresses = machine_addresses.choose_addresses(self.add_problem, name, variables, host_keys, resolve)
-        if addresses[0] and addresses[0] not in own_addresses:
-            # A copy of the inventory must not install or reset another administrator's computer.
-            self.add_problem(
-                keys,
-                f"{name} is local, but this computer does not have its address {addresses[0]}; run "
-                f"KubeForge on {name}, or remove this variable to connect with ssh",
-            )
-        return addresses
 
     def _reject_invalid_connection(
         self, merged_variables: dict[str, Any], host_keys: source_locations.Keys

@@ -107,6 +107,13 @@ def test_init_writes_a_valid_inventory_for_this_computer(monkeypatch, hostname, 
     assert (machine.name, machine.address, machine.is_admin_host) == (name, address, True)
 
 
+def test_kubesprays_local_inventory_is_converted():
+    Path("hosts").write_text("[kube_control_plane]\nnode1 ansible_connection=local\n[etcd]\nnode1\n")
+    assert main.run(["init", "--from", "kubespray", "hosts"]) == 0
+    (machine,) = load.load(Path("inventory.yml")).machines
+    assert (machine.is_admin_host, machine.address) == (True, "10.95.0.11")
+
+
 def test_address_of_the_default_route_comes_first():
     def link(name, *addresses, scope="global"):
         entries = [{"family": "inet6" if ":" in a else "inet", "local": a, "scope": scope} for a in addresses]

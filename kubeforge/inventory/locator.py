@@ -1,0 +1,90 @@
+"""Finds each listed machine: this computer, or a host that ansible.cfg and ssh's configuration describe."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from kubeforge.inventory import ansible_config, machine_addresses, model, ssh_config, this_computer
+from kubeforge.state import local as states
+
+CREATED_MACHINES_NEED_SSH = "machines that KubeForge creates are reached with ssh; remove this variable"
+Resolve = Callable[[str], str]
+
+
+class Locator:
+    """Locates the machines of one inventory, and passes errors to `report`."""
+
+    def __init__(self, report: machine_addresses.Report) -> None:
+        self._report = report
+        self._admin_host_name = ""
+        self.defaults: ansible_config.ConnectionDefaults | None = None
+        """The settings of ansible.cfg. A file that is only converted takes nothing from this computer."""
+        self.are_machines_created = False
+        """Whether a provider creates the listed hosts, with KubeForge's own user and key."""
+
+    def locate(
+        self, name: str, variables: dict[str, Any], host_keys: tuple[str, ...], resolve: Resolve
+    ) -> tuple[str, str]:
+        """Return a machine's addresses, and complete its connection `variables`."""
+        machine = model.Machine(name=name, address="", groups=(), variables=variables)
+        if machine.is_admin_host and self.are_machines_created:
+            self._report((*host_keys, "ansible_connection"), CREATED_MACHINES_NEED_SSH)
+        if self.defaults is None:
+            return machine_addresses.choose_addresses(self._report, name, variables, host_keys, resolve)
+        if machine.is_admin_host:
+            return self._locate_admin_host(name, variables, host_keys, resolve)
+        hostname = ssh_config.resolve_alias(name, variables)
+        addresses = machine_addresses.choose_addresses(
+            self._report, name, variables, host_keys, lambda alias: resolve(hostname)
+        )
+        variables |= ssh_config.configured_login(msgspec.structs.replace(machine, address=addresses[0]))
+        return addresses
+
+    def _locate_admin_host(
+        self, name: str, variables: dict[str, Any], host_keys: tuple[str, ...], resolve: Resolve
+    ) -> tuple[str, str]:
+        """Return the addresses of a machine with a local connection, which must really be this computer."""
+        keys = (*host_keys, "ansible_connection")
+        if self._admin_host_name:
+            self._report(keys, f"only one machine can be local, and {self._admin_host_name} already is")
+        self._admin_host_name = self._admin_host_name or name
+        try:
+            own_addresses = this_computer.addresses()
+        except OSError as error:
+            self._report(keys, f"this computer cannot be a machine of the cluster: {error}")
+            return "", ""
+        if not own_addresses:
+            self._report(keys, "this computer has no network address except loopback; give it one")
+            return "", ""
+        variables["ansible_user"] = this_computer.user()
+        if this_computer.is_loopback(str(variables.get("ansible_host") or "localhost")):
+            variables["ansible_host"] = own_addresses[0]
+        addresses = machine_addresses.choose_addresses(self._report, name, variables, host_keys, resolve)
+        if addresses[0] and addresses[0] not in own_addresses:
+            # A copy of the inventory must not install or reset another administrator's computer.
+            self._report(
+                keys,
+                f"{name} is local, but this computer does not have its address {addresses[0]}; run "
+                f"KubeForge on {name}, or remove this variable to connect with ssh",
+            )
+        return addresses
+
+
+def endangered_files(inventory: model.Inventory, sources: model.Sources) -> Iterator[tuple[str, str]]:
+    """Yield the local machine's name and an error for each of the user's files that `down` would delete."""
+    machine = next((machine for machine in inventory.machines if machine.is_admin_host), None)
+    if machine is None:
+        return
+    paths = [("the inventory", Path(path)) for path in sources.paths]
+    paths += [("the state", states.ClusterState.for_inventory(inventory.path, inventory.settings.name).root)]
+    paths += [("KubeForge itself", Path(path)) for path in (sys.prefix, __file__)]
+    paths += [("an SSH key", other.ssh_key) for other in inventory.machines if other.ssh_key]
+    for what, path in paths:
+        if directory := this_computer.endangered_directory(path):
+            reason = f"{what} is in {directory}, which `up` overwrites and `down` deletes on this computer"
+            yield machine.name, f"{reason}; move it, for example to /srv/kubeforge"
