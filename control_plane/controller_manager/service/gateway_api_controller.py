@@ -109,7 +109,7 @@ class GatewayApiController:
             self._enqueue_sync(item)
 
     def _on_node(self, old: v1.Node, new: v1.Node) -> None:
-        if gateway_nodes.select_gateway_nodes([old]) != gateway_nodes.select_gateway_nodes([new]):
+        if gateway_nodes.may_change_selection(old, new):
             self._enqueue_sync(new)
 
     def _on_namespace(self, old: Object, new: Object) -> None:

@@ -34,6 +34,12 @@ def select_gateway_nodes(nodes: Iterable[v1.Node]) -> list[GatewayNode]:
     ]
 
 
+def may_change_selection(old: v1.Node, new: v1.Node) -> bool:
+    """Returns whether an update of one node can change what ``select_gateway_nodes`` returns for all."""
+    is_label_changed = (_EXCLUDED in labels_of(old)) != (_EXCLUDED in labels_of(new))
+    return is_label_changed or select_gateway_nodes([old]) != select_gateway_nodes([new])
+
+
 def _advertised_addresses(node: v1.Node, node_ips: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the advertised addresses, preferring the external address in each IP family."""
     external_ips = tuple(

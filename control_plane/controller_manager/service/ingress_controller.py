@@ -167,7 +167,7 @@ class IngressController:
                 self._controller.enqueue(secret.namespace)
 
     def _on_node(self, old: v1.Node, new: v1.Node) -> None:
-        if gateway_nodes.select_gateway_nodes([old]) != gateway_nodes.select_gateway_nodes([new]):
+        if gateway_nodes.may_change_selection(old, new):
             self._enqueue_all(new)
 
     def _on_service(self, item: v1.Service) -> None:

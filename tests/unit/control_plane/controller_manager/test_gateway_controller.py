@@ -71,3 +71,9 @@ def test_cached_secret_is_stripped_to_certificate_data() -> None:
     secret = {"metadata": {"name": "s", "managedFields": []}, "data": {"tls.crt": "x", "password": "y"}}
     data = dict.fromkeys(secret["data"], "") | {"tls.crt": "x"}
     assert ingress_controller.strip_unneeded_secret_data(secret) == {"metadata": {"name": "s"}, "data": data}
+
+
+def test_excluding_a_node_from_load_balancers_changes_the_gateway_nodes():
+    included, excluded = node("a", 1), node("a", 1, excluded=True)
+    assert gateway_nodes.may_change_selection(included, excluded)
+    assert not gateway_nodes.may_change_selection(excluded, excluded)
