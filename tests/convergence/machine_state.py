@@ -31,6 +31,8 @@ SYSTEM = (
     ),
     *("/run/user", "/run/lock", "/run/mount", "/run/credentials", "/run/motd.dynamic", "/run/xtables.lock"),
 )
+#: What the machine was like before KubeForge changed it. The comparison after `down` shows that it is right.
+HISTORY = tuple(f"/var/lib/kubeforge/{name}" for name in ("originals", "packages", "sysctls", "*services"))
 #: Only the existence of these directories is compared.
 DATA = (
     *(
@@ -49,6 +51,7 @@ DATA = (
         "/run/netns",
     ),
     *("/etc/kubeforge/state", "/run/gateway-haproxy", "/run/*-memory-guard"),
+    *("/var/lib/kubelet/device-plugins",),
 )
 COMMANDS = {
     "enabled units": "ls /etc/systemd/system/*.wants | grep '[a-z]$'",
@@ -82,7 +85,7 @@ def name_of(lookup, number):
 
 
 def describe_tree(path, state):
-    if matches(path, SYSTEM):
+    if matches(path, SYSTEM + HISTORY):
         return
     try:
         info = os.lstat(path)

@@ -20,7 +20,13 @@ from tests.e2e.machines import Servers
 
 Snapshot = dict[str, str]
 #: What may stay when a feature is removed. docs/operate.md gives the reasons.
-KEPT_BY_UP = ("api CustomResourceDefinition /*.gateway.networking.k8s.io",)
+KEPT_BY_UP = (
+    *(
+        "api CustomResourceDefinition /*.gateway.networking.k8s.io",
+        "api APIService /*.gateway.networking.k8s.io",
+    ),
+    *("api ClusterRole* /system:controller:podgroup-*", "* /etc/systemd/logind.conf.d"),
+)
 #: What may stay after `down`. docs/operate.md gives the reasons.
 KEPT_BY_DOWN = (
     *("* /var/backups/kubeforge*", "* /root/.ansible", "* /root/.ansible/tmp"),
@@ -30,6 +36,7 @@ KEPT_BY_DOWN = (
 _DERIVED_KINDS = (
     *("events", "pods", "replicasets", "controllerrevisions", "certificatesigningrequests", "ipaddresses"),
     *("leases", "componentstatuses", "nodes.metrics.k8s.io", "persistentvolumes", "endpoints"),
+    *("csistoragecapacities",),
 )
 _GENERATED = (
     (r"-----BEGIN ([A-Z ]*KEY)-----.*?-----END \1-----", "<key>"),
@@ -39,6 +46,12 @@ _GENERATED = (
     (r"\b10\.244\.\d+\.\d+", "<pod address>"),
     (r"\bfd00:10:244:[0-9a-f:]+", "<pod address>"),
     (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "<MAC>"),
+    (r"(kube-apiserver-serving:|node-storage\.kubeforge\.io/)[0-9a-f]{24,}", r"\1<hash>"),
+    (r'^\{"[a-z0-9]{6}": \[', '{"<token ID>": ['),
+    (r"(--dport |\*:)3\d{4}\b", r"\1<node port>"),
+    (r"/local-\d+$", "/local-<router ID>"),
+    # Running pods keep their MTU, and so does their bridge.
+    (r"\bcni0 mtu \d+", "cni0"),
 )
 
 
@@ -80,6 +93,10 @@ def of_machines(servers: Servers) -> Snapshot:
     return snapshot
 
 
+def _is_for_pod_groups(rule: dict[str, Any]) -> bool:
+    return any(name.startswith(("podgroups", "workloads")) for name in rule.get("resources", ()))
+
+
 def _stable_part(obj: dict[str, Any]) -> dict[str, Any]:
     metadata, spec, status = obj.pop("metadata"), obj.get("spec", {}), obj.pop("status", {})
     obj |= {key: metadata[key] for key in ("labels", "annotations", "finalizers") if metadata.get(key)}
@@ -89,9 +106,16 @@ def _stable_part(obj: dict[str, Any]) -> dict[str, Any]:
         obj["status"] = {key: status.get(key) for key in ("allocatable", "addresses", "runtimeHandlers")}
     elif obj["kind"] == "Service":
         obj["has an external address"] = bool(status.get("loadBalancer"))
+        spec.pop("healthCheckNodePort", None)
         for port in spec["ports"]:
             port.pop("nodePort", None)
         spec |= {"clusterIP": spec["clusterIP"] == "None", "clusterIPs": len(spec["clusterIPs"])}
+    elif obj["kind"] == "ClusterRole":
+        # As in upstream, the API server never takes back the permissions that a feature gate has added.
+        obj["rules"] = [rule for rule in obj.get("rules") or () if not _is_for_pod_groups(rule)]
+    elif obj["kind"] == "Namespace":
+        # `hardening` labels namespaces only when they are created.
+        obj["labels"].pop("pod-security.kubernetes.io/enforce", None)
     elif obj["kind"] == "Secret":
         obj["data"] = sorted(obj.get("data", ()))
     elif obj["kind"] == "CustomResourceDefinition":
@@ -110,7 +134,9 @@ def of_api(cluster: Cluster) -> Snapshot:
         if obj["kind"] == "EndpointSlice" and "generateName" in metadata:
             continue
         key = f"api {obj['kind']} {metadata.get('namespace', '')}/{metadata['name']}"
-        snapshot[key] = yaml.safe_dump(_normalize_strings(_stable_part(obj)), width=200)
+        # A controller gets its account when it first needs it.
+        if not fnmatch.fnmatchcase(key, "api ServiceAccount kube-system/*-controller"):
+            snapshot[normalize(key)] = yaml.safe_dump(_normalize_strings(_stable_part(obj)), width=200)
     return snapshot
 
 

@@ -55,6 +55,13 @@ def _controller_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
         yield Traffic("metrics of the controllers", MACHINES_AND_PODS, (f"tcp {CONTROLLER_PORTS}",))
 
 
+def _may_delay_shutdown(inventory: model.Inventory, machine: model.Machine) -> bool:
+    kubelet = machine.kubelet
+    flags = {**inventory.settings.component_flags.get("kubelet", {}), **kubelet.flags}
+    is_in_config = any(field.startswith("shutdownGracePeriod") for field in kubelet.config)
+    return bool(kubelet.shutdown_grace_period or is_in_config or flags.keys() & {"config", "config-dir"})
+
+
 _CONTROL_PLANE = (
     Feature(
         name="etcd",
@@ -199,6 +206,11 @@ _NODES = (
         removable=False,
     ),
     Feature(
+        name="graceful-shutdown",
+        runs=_may_delay_shutdown,
+        cleanup=Cleanup(files=("/etc/systemd/logind.conf.d/zz-kubelet.conf",)),
+    ),
+    Feature(
         name="renewal", runs=_is_node, role="renewal", other_units=("kubeforge-renewal",), removable=False
     ),
     *network.SERVICES,
@@ -216,6 +228,7 @@ _NODES = (
             paths=(
                 "/var/lib/kubelet/plugins_registry/node-storage.kubeforge.io-reg.sock",
                 "/var/lib/kubelet/plugins/node-storage.kubeforge.io",
+                "/var/lib/kubelet/plugins/kubernetes.io/csi/node-storage.kubeforge.io",
             ),
         ),
     ),

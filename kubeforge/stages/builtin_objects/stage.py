@@ -237,8 +237,10 @@ async def _apply_objects(
             if manifests.is_managed_by_kubeforge(storage_class)
             and storage_class["metadata"]["name"] not in inventory.settings.runtimes
         ]
-    if removes and inventory.settings.dns.provider == "coredns":
-        changes += await _remove_dns_slices(api, dry_run=dry_run)
+    if removes and inventory.settings.dns.provider != "kubeforge":
+        changes += await _remove_slices(api, "cluster-dns", dry_run=dry_run)
+    if removes and not inventory.settings.metrics_server:
+        changes += await _remove_slices(api, "metrics-server", dry_run=dry_run)
     if prunes:
         leftovers += [*manifests.RETIRED_OBJECTS, *await pruning.unwanted_objects(api, objects)]
     unique_leftovers = {manifests.display_name(obj): obj for obj in leftovers}.values()
@@ -278,16 +280,15 @@ async def _is_adopted_kubeadm_config(api: rest.Client, obj: Object) -> bool:
     return any(not manifests.is_managed_by_kubeforge(config_map) for config_map in existing_config_maps.items)
 
 
-async def _remove_dns_slices(api: rest.Client, *, dry_run: bool) -> list[Change]:
-    """Delete the EndpointSlices of cluster-dns, which no controller maintains once CoreDNS replaces it."""
-    selector = "endpointslice.kubernetes.io/managed-by=cluster-dns.kubeforge.io"
+async def _remove_slices(api: rest.Client, service: str, *, dry_run: bool) -> list[Change]:
+    """Delete the EndpointSlices that a service has published for itself, once it is removed."""
+    selector = f"endpointslice.kubernetes.io/managed-by={service}.kubeforge.io"
     slices = await api.list(api_resources.ENDPOINT_SLICES, "kube-system", label_selector=selector)
     names = [endpoint_slice["metadata"]["name"] for endpoint_slice in slices.items]
     for name in () if dry_run else names:
         await api.delete(api_resources.ENDPOINT_SLICES, name, "kube-system")
     return [
-        Change(name=f"EndpointSlice kube-system/{name}", action="delete", addon="cluster-dns")
-        for name in names
+        Change(name=f"EndpointSlice kube-system/{name}", action="delete", addon=service) for name in names
     ]
 
 

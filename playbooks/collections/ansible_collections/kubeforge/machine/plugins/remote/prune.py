@@ -32,6 +32,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 Feature = dict[str, Any]
 """Its `role`, its `units`, whether it is `removable`, and the fields of its cleanup."""
 NET = "/sys/class/net"
+GROUP = "kubernetes"
 
 
 def _run(*arguments: str) -> None:
@@ -55,6 +56,12 @@ def _restore_sysctl(name: str, *chains: str) -> None:
     kernel.write_sysctl(name, kernel.original_sysctls()[name], optional=False)
     network_cleanup.remove_chains(chains)
     kernel.forget_sysctl(name)
+
+
+def _remove_user(name: str) -> None:
+    _run("userdel", name)
+    if users.group_exists(GROUP) and not users.list_group_members(GROUP):
+        _run("groupdel", GROUP)
 
 
 def _unit_files(unit: str) -> list[str]:
@@ -143,7 +150,7 @@ class _Pruner:
             self.remove_file(path)
         for feature in features:
             if set(units) & set(feature["units"]) and (user := _created_user(feature.get("user", ""))):
-                self.do(f"user {user.pw_name}: removed", _run, "userdel", user.pw_name)
+                self.do(f"user {user.pw_name}: removed", _remove_user, user.pw_name)
         for path in unit_files:
             self.remove_file(path)
         if units and not self.check:
