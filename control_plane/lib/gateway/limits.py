@@ -71,8 +71,10 @@ SNIPPET_BYTES: Final = 16 * 1024
 SNIPPET_DIRECTIVES: Final = 100
 #: Combinations of values that a snippet's variables can have.
 SNIPPET_CASES: Final = 32
-#: Conditions that decide one such combination. A line of HAProxy's configuration has at most 64 words.
+#: Conditions that decide one such combination.
 SNIPPET_CASE_CONDITIONS: Final = 8
+#: Words of the directives that depend on variables, counted once for each combination.
+SNIPPET_CASE_WORDS: Final = 2000
 #: Annotations can raise the limit for headers up to here. It applies to all hosts, and costs memory.
 REQUESTED_HEADER_BYTES: Final = 128 * 1024
 #: An error page has to fit into one of HAProxy's buffers.

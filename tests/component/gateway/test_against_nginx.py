@@ -262,6 +262,10 @@ HARMLESS = {
     ),
     "health": ("location /lib { access_log off; return 204; } location /a.css { internal; }", ""),
     "cache": ("expires 1h;", r"if ($uri ~* \.css$) { expires 1y; add_header Cache-Control public; }"),
+    "internal": ("location /lib { return 301 https://h/secret; internal; }", ""),
+    "uncached-path": ("", "expires 1h; if ($uri ~ ^/lib) { expires off; }"),
+    "uncached-ingress": ("expires 1h;", "expires off;"),
+    "late-expiry": ("", "set $time 1h; expires $time; if ($uri ~ ^/lib) { set $time -1; }"),
     "no-cache": ("", "expires -1;"),
     "methods": ("", "limit_except GET { deny all; }"),
     "cors": (

@@ -71,7 +71,9 @@ class Rules:
         )
         if any(header.action == "request" for header in self._headers):
             yield from forwarded_headers.PUNCTUATION_RULES
-        for condition in self._condition_numbers:
+        for condition, number in self._condition_numbers.items():
+            # A named ACL is one word, and a line of HAProxy's configuration has at most 64.
+            yield f"acl match{number} var(txn.match{number}) -m found"
             yield from self._condition_rules(condition)
         yield from self._step_rules(("server",), "txn.moved")
         if self._changes_route:
@@ -149,17 +151,22 @@ class Rules:
 
     def _expiry_rules(self) -> Iterator[str]:
         """Yield the rules for ``expires``. One in a block overrides the others, and ``add_header`` adds."""
-        expiries = (header for header in self._headers if header.action == "expires")
-        for header in sorted(expiries, key=lambda header: bool(header.conditions)):
-            acl = f"{self._conditions_acl(header.conditions)} {_SUCCESS}"
+        expiries = [header for header in self._headers if header.action == "expires"]
+        expiries.sort(key=lambda header: bool(header.conditions))
+        for number, header in enumerate(expiries):
+            applies = self._conditions_acl(header.conditions)
+            yield f"http-after-response set-var(txn.expiry) int({number}) if {applies}"
+        for number, header in enumerate(expiries):
+            if not header.value:
+                continue
+            acl = f"{{ var(txn.expiry) -m int {number} }} {_SUCCESS}"
             cache_control = "no-cache" if header.value.startswith("-") else f"max-age={header.value}"
             yield f"http-after-response set-header Expires %[date({header.value}),http_date] if {acl}"
             yield f"http-after-response set-header Cache-Control {cache_control} if {acl}"
 
     def _conditions_acl(self, conditions: Iterable[Condition]) -> str:
         acl_tests = (
-            f"{'!' if condition.is_negated else ''}"
-            f"{{ var(txn.match{self._condition_numbers[condition]}) -m found }}"
+            f"{'!' if condition.is_negated else ''}match{self._condition_numbers[condition]}"
             for condition in conditions
         )
         return " ".join(acl_tests) or "TRUE"

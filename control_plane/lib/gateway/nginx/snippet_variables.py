@@ -57,6 +57,7 @@ class _Resolver:
         self._names = names
         self._resolved: list[tuple[Directive, tuple[Condition, ...]]] = []
         self._remaining_bytes = 4 * limits.SNIPPET_BYTES
+        self._remaining_words = limits.SNIPPET_CASE_WORDS
 
     def resolve(self, directives: Sequence[Directive]) -> list[tuple[Directive, tuple[Condition, ...]]]:
         cases = [_Case((), dict.fromkeys(self._names, ""))]
@@ -105,6 +106,7 @@ class _Resolver:
         value = case.values.get(subject[1:].lower()) if subject.startswith("$") else None
         comparison[1:] = [self._substitute(word, case) for word in comparison[1:]]
         if value is None or _REFERENCE.fullmatch(value):
+            self._charge(comparison)
             name = subject if value is None else f"${value[1:].strip('{}')}"
             return snippet_conditions.parse_if(("(", name, *comparison, ")"))
         match comparison:
@@ -127,12 +129,24 @@ class _Resolver:
                 return case._replace(
                     values={**case.values, name[1:].lower(): self._substitute(value, case, is_value=True)}
                 )
-            case Directive(name, _, None) if "_header" in name:
+            case Directive(name, _, None) if "_header" in name or name == "expires":
                 return case._replace(headers=(*case.headers, directive))
         self._emit(directive, case)
         return case
 
+    def _charge(self, words: Sequence[str]) -> None:
+        """Count text that is repeated for each case, so that cases cannot multiply a snippet's size."""
+        self._remaining_words -= len(words)
+        self._remaining_bytes -= sum(map(len, words))
+        if self._remaining_words < 0 or self._remaining_bytes < 0:
+            raise ValueError(_TOO_COMPLEX)
+
     def _emit(self, directive: Directive, case: _Case) -> None:
+        pending = [directive]
+        while pending:
+            item = pending.pop()
+            self._charge((item.name, *item.arguments))
+            pending += item.block or ()
         arguments = tuple(self._substitute(argument, case) for argument in directive.arguments)
         self._resolved.append((directive._replace(arguments=arguments), case.conditions))
         is_too_large = len(self._resolved) > 2 * limits.SNIPPET_DIRECTIVES

@@ -29,7 +29,8 @@ Context = Literal["location", "server", "auth"]
 class Header(msgspec.Struct, frozen=True):
     """A change to a header. ``add`` applies to successes and redirects, and ``hide`` to the pod's headers.
 
-    For ``expires``, the value is the number of seconds for which successes and redirects can be cached.
+    For ``expires``, the value is the number of seconds for which successes and redirects can be cached. An
+    empty one leaves the pod's headers alone.
     """
 
     action: Literal["request", "add", "add-always", "set", "hide", "expires"]
@@ -203,6 +204,9 @@ class _SnippetReader:
             else snippet_conditions.parse_location(block_directive.arguments)
         )
         first_step = len(self._rewrite_steps)
+        if any(child.name == "internal" for child in block):
+            # NGINX refuses clients before it runs any other directive of the block.
+            self._rewrite_steps.append(Step(404, "", False, (*outer_conditions, condition)))
         self._open_blocks.append(block_directive.name)
         for directive in block:
             self._read_directive(directive, (*outer_conditions, condition))
@@ -246,10 +250,11 @@ class _SnippetReader:
                 self._unlogged_blocks.append(conditions)
             case "expires", [time] if (seconds := _expiry_seconds(time)) is not None:
                 self._headers.append(Header("expires", "Expires", str(seconds), conditions))
-            case "expires", ["off"] if not conditions:
-                pass
             case "expires", _:
-                self._ignored.append(name)
+                # It still overrides an outer `expires`, which could make private responses cacheable.
+                self._headers.append(Header("expires", "Expires", "", conditions))
+                if tuple(arguments) != ("off",):
+                    self._ignored.append(name)
             case "allow" | "deny" | "internal" | "client_max_body_size", _:
                 # They cannot open anything in a block that serves no pod.
                 return self._open_blocks[-1:] == ["location"]
@@ -325,6 +330,8 @@ class _SnippetReader:
                 step = Step(403)
             case "rewrite", [pattern, target, *flags] if len(flags) < 2:
                 status = _rewrite_status(target, "".join(flags), before_routing=is_server_step)
+                if status and target == "?":
+                    raise ValueError("a redirect needs a target")
                 step = Step(status, values.parse_template(target), True)
                 conditions = (*conditions, snippet_conditions.build("uri", pattern))
             case _:
