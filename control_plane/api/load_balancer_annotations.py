@@ -34,7 +34,6 @@ THIRD_PARTY_POOLS: Spellings = (
     ("eip.openelb.kubesphere.io/v1alpha2",),
 )
 _SHARING_KEYS = (
-    SHARING_KEY,
     "metallb.io/allow-shared-ip",
     "metallb.universe.tf/allow-shared-ip",
     "purelb.io/allow-shared-ip",
@@ -107,7 +106,7 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True):
         if not self.key or self.key != other.key:
             return f"without the same value of the annotation {SHARING_KEY} on both Services"
         if not (self._admits(other.namespace) and other._admits(self.namespace)):
-            return "between namespaces unless both Services allow it"
+            return "between namespaces unless both Services allow it, as with metallb.io/allow-shared-ip"
         if common_ports := self.ports & other.ports:
             protocol, port = min(common_ports)
             return f"by Services that both use port {port}/{protocol}"
@@ -127,7 +126,10 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True):
 def sharing_of(service: Object) -> Sharing:
     """Reads a Service's sharing key, with the scope that the annotation's load balancer gives it."""
     annotations, spec = meta.annotations_of(service), service.get("spec") or {}
-    key, namespaces = _first_value(annotations, _SHARING_KEYS), _ANY_NAMESPACE
+    # Keys are easy to guess, so KubeForge's own does not cross tenants.
+    key, namespaces = _first_value(annotations, (SHARING_KEY,)), ""
+    if not key:
+        key, namespaces = _first_value(annotations, _SHARING_KEYS), _ANY_NAMESPACE
     if not key:
         key, namespaces = (
             _first_value(annotations, _CILIUM_KEYS),

@@ -42,6 +42,14 @@ def wants_load_balancer(service: Object, classes: Sequence[str]) -> bool:
     return spec.get("type") == "LoadBalancer" and (lb_class is None or lb_class in classes)
 
 
+def _has_finalizer(service: Object) -> bool:
+    return FINALIZER in ((service.get("metadata") or {}).get("finalizers") or ())
+
+
+def _has_address(service: Object) -> bool:
+    return bool(((service.get("status") or {}).get("loadBalancer") or {}).get("ingress"))
+
+
 def eligible_nodes(nodes: Sequence[Object], *, machines: bool = True) -> list[Object]:
     """Returns the nodes to use as load balancer targets. Readiness is left to health checks.
 
@@ -135,6 +143,8 @@ class ServiceController:
         self._has_instances = context.cloud.instances is not None
         self._provider_name = context.cloud.name
         self._last_synced_by_uid: dict[str, _LastSynced] = {}
+        self._served_by_key: dict[ObjectKey, Object] = {}
+        """The Services that may have a load balancer. Users can remove the finalizer that also says so."""
         self._encode_json = msgspec.json.Encoder(order="deterministic").encode
         self._service_informer = context.informers.informer(SERVICES)
         self._node_informer = context.informers.informer(NODES)
@@ -183,13 +193,21 @@ class ServiceController:
             service for service in services if wants_load_balancer(service, self._load_balancers.classes)
         ]
         await self._load_balancers.restore_state(self._cluster_name, lb_services)
+        self._served_by_key = {
+            meta.key_of(service): service
+            for service in lb_services
+            if _has_finalizer(service) or _has_address(service)
+        }
         await self._controller.run()
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         service = self._service_informer.lister.get_by_key(key)
-        if service is None:
-            return None
+        served = self._served_by_key.get(key)
         try:
+            if served is not None and (service is None or meta.uid_of(service) != meta.uid_of(served)):
+                await self._clean_up_after(served)
+            if service is None:
+                return None
             if meta.is_deleting(service) or not wants_load_balancer(service, self._load_balancers.classes):
                 await self._delete_load_balancer(service)
             else:
@@ -197,7 +215,8 @@ class ServiceController:
         except CloudError as error:
             text = f"Error syncing load balancer: {error}"
             log.warning("service %s: %s", key, text)
-            self._recorder.event(service, "Warning", "SyncLoadBalancerFailed", text)
+            if subject := service or served:
+                self._recorder.event(subject, "Warning", "SyncLoadBalancerFailed", text)
             if error.retry_after:
                 return error.retry_after
             raise TimeoutError(text) from error  # This is retried with backoff.
@@ -231,6 +250,7 @@ class ServiceController:
         else:
             self._recorder.event(service, "Normal", "EnsuringLoadBalancer", "Ensuring load balancer")
             await self._set_finalizer(service, enabled=True)
+            self._served_by_key[meta.key_of(service)] = service
             if isinstance(self._load_balancers, WarnsAboutAnnotations):
                 for reason, message in self._load_balancers.annotation_warnings(service):
                     self._recorder.event(service, "Warning", reason, message)
@@ -251,17 +271,34 @@ class ServiceController:
     # -- removing
 
     async def _delete_load_balancer(self, service: Object) -> None:
-        has_finalizer = FINALIZER in ((service.get("metadata") or {}).get("finalizers") or ())
-        if not has_finalizer:
+        if not _has_finalizer(service) and meta.key_of(service) not in self._served_by_key:
             return
+        # First, because kube-proxy routes by the status, and the address is about to be free for others.
+        if not meta.is_deleting(service) or service["metadata"].get("finalizers") != [FINALIZER]:
+            await self._set_status(service, {})
+        await self._release(service)
+        await self._set_finalizer(service, enabled=False)
+
+    async def _clean_up_after(self, service: Object) -> None:
+        """Deletes the load balancer of a Service that was deleted without the finalizer."""
+        try:
+            # The informer also leaves out the Services of paused namespaces.
+            stored = await self._client.get(SERVICES, meta.name_of(service), meta.namespace_of(service))
+        except StatusError as error:
+            if not is_not_found(error):
+                raise
+        else:
+            if meta.uid_of(stored) == meta.uid_of(service):
+                return
+        await self._release(service)
+
+    async def _release(self, service: Object) -> None:
         if await self._load_balancers.get_load_balancer(self._cluster_name, service) is not None:
             self._recorder.event(service, "Normal", "DeletingLoadBalancer", "Deleting load balancer")
             await self._load_balancers.delete(self._cluster_name, service)
             self._recorder.event(service, "Normal", "DeletedLoadBalancer", "Deleted load balancer")
         self._last_synced_by_uid.pop(meta.uid_of(service), None)
-        if not meta.is_deleting(service):
-            await self._set_status(service, {})
-        await self._set_finalizer(service, enabled=False)
+        self._served_by_key.pop(meta.key_of(service), None)
 
     # -- writing
 

@@ -196,3 +196,22 @@ async def test_service_from_before_the_upgrade_keeps_its_address_and_gets_an_eve
         change = {"metadata": {"annotations": {"kubeforge.io/address-pool": "special"}}}
         await cluster.client.patch(SERVICES, "old", change, "default")
         await wait_for_address(cluster, "old", "198.51.100.1")
+
+
+@pytest.mark.parametrize(
+    "finalizers", [[], ["example.com/hold"], [FINALIZER, "example.com/hold"]], ids=["none", "other", "both"]
+)
+async def test_deleted_service_gives_up_its_address_whatever_its_finalizers(
+    cluster: Cluster, finalizers: list[str]
+) -> None:
+    """kube-proxy routes by the status, so a Service left on the address would get the new one's traffic."""
+    address = "198.51.100.1"
+    with cluster.running_manager():
+        await cluster.create("old", loadBalancerIP=address)
+        await wait_for_address(cluster, "old", address)
+        await cluster.client.patch(SERVICES, "old", {"metadata": {"finalizers": finalizers}}, "default")
+        await cluster.client.delete(SERVICES, "old", "default")
+        await eventually(lambda: cluster.has_event("old", "Deleted load balancer"), "the release")
+        await cluster.create("new", loadBalancerIP=address)
+        await wait_for_address(cluster, "new", address)
+        assert await cluster.is_deleted("old") or await cluster.address("old") == ""

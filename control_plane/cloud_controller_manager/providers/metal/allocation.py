@@ -17,6 +17,7 @@ from control_plane.api import load_balancer_annotations, meta
 from control_plane.api.address_ranges import format_address
 from control_plane.api.load_balancer_annotations import Sharing
 from control_plane.api.meta import Object
+from control_plane.cloud_controller_manager import limits
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.metal.config import Pool
 
@@ -289,19 +290,24 @@ class Allocator:
         user = (str(meta.key_of(service)), load_balancer_annotations.sharing_of(service))
         self._users_by_address.setdefault(address, {})[uid] = user
 
-    def _conflict(self, service: Object, address: int) -> str:
+    def _conflict(self, service: Object, address: int, sharing: Sharing | None = None) -> str:
         """Returns why other Services keep this one from using an address, or ""."""
-        sharing = load_balancer_annotations.sharing_of(service)
-        for uid, (name, other) in self._users_by_address.get(address, {}).items():
-            if uid != meta.uid_of(service) and (reason := sharing.conflict_with(other)):
+        users, own_uid = self._users_by_address.get(address, {}), meta.uid_of(service)
+        if own_uid not in users and len(users) >= limits.SERVICES_PER_ADDRESS:
+            return f"full; addresses are not shared by more than {limits.SERVICES_PER_ADDRESS} Services"
+        sharing = sharing or load_balancer_annotations.sharing_of(service)
+        for uid, (name, other) in users.items():
+            if uid != own_uid and (reason := sharing.conflict_with(other)):
                 return f"in use by Service {name}; addresses are not shared {reason}"
         return ""
 
     def _shareable_address(self, service: Object, pools: Sequence[Pool]) -> int | None:
-        if not load_balancer_annotations.sharing_of(service).key:
+        sharing = load_balancer_annotations.sharing_of(service)
+        if not sharing.key:
             return None
         in_pools = (address for address in self._users_by_address if any(address in pool for pool in pools))
-        return min((address for address in in_pools if not self._conflict(service, address)), default=None)
+        shareable = (address for address in sorted(in_pools) if not self._conflict(service, address, sharing))
+        return next(shareable, None)
 
     def _retainable_pools(self, request: AddressRequest) -> tuple[Pool, ...]:
         """Returns the pools in which a Service may keep its address. autoAssign affects only new ones."""

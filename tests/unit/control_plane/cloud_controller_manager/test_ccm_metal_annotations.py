@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api.load_balancer_annotations import Sharing
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.metal import config
 from control_plane.cloud_controller_manager.providers.metal.allocation import Addresses
@@ -98,6 +99,11 @@ def test_tcp_and_udp_services_share_an_address(addresses, annotations, second, s
         (service("a/x", {KEY: "s3cret"}), service("b/y", {KEY: "guess"}, "UDP"), "same value"),
         (service("a/x", {}), service("b/y", {KEY: "k"}, "UDP"), "same value"),
         (service("a/x", {KEY: "k"}), service("a/y", {KEY: "k"}), "port 53/TCP"),
+        (
+            service("a/x", {"kubeforge.io/allow-shared-ip": "k"}),
+            service("b/y", {KEY: "k"}, "UDP"),
+            "between namespaces",
+        ),
         (service("a/x", {CILIUM_KEY: "k"}), service("b/y", {KEY: "k"}, "UDP"), "between namespaces"),
         (
             service("a/x", {"kube-vip.io/loadbalancerIPs": FIRST}),
@@ -142,3 +148,15 @@ def test_upgrade_keeps_an_address_until_the_annotation_changes(addresses, annota
     changed = service("a/old", {IPS: "10.0.0.5"}, has=SECOND)
     assert addresses.allocate(changed) == ("10.0.0.5",)
     assert addresses.postponed_annotations(old) == []
+
+
+def test_work_for_services_with_one_sharing_key_grows_linearly(addresses, monkeypatch):
+    comparisons, conflict_with = [], Sharing.conflict_with
+    monkeypatch.setattr(Sharing, "conflict_with", lambda *pair: comparisons.append(1) or conflict_with(*pair))
+    services = [service(f"a/{n}", {KEY: "k"}, has=FIRST, ports=[{"port": n}]) for n in range(1, 1001)]
+    addresses.restore_allocations(services)
+    assert len(comparisons) < 100 * len(services)
+    with pytest.raises(CloudError, match="more than 256 Services"):
+        addresses.allocate(service("a/more", {KEY: "k", IPS: FIRST}, "UDP"))
+    assert addresses.allocate(services[0]) == (FIRST,)
+    assert addresses.allocate(service("a/more", {KEY: "k"}, "UDP")) == (SECOND,)
