@@ -321,6 +321,9 @@ def test_common_snippets_respond_as_in_nginx(proxy: Proxy, tmp_path: Path) -> No
     ("server", "location"),
     [
         ("rewrite ^/a /admin; if ($uri ~ ^/admin) { return 403; }", ""),
+        ("", "set $role guest; rewrite ^/a /b break; set $role admin; proxy_set_header X-Role $role;"),
+        ("", "if ($arg_a) { rewrite ^/a /b break; } set $role admin; proxy_set_header X-Role $role;"),
+        ('if ($uri ~ ^/b) { set $role admin; } rewrite ^/a /b; more_set_input_headers "X-Role: $role";', ""),
         ("set $block 1;", "if ($arg_key = k) { set $block 0; } if ($block) { return 403; }"),
     ],
 )

@@ -44,6 +44,17 @@ def assigned_names(directives: Sequence[Directive]) -> frozenset[str]:
     )
 
 
+def sets_after_rewrite(directives: Sequence[Directive]) -> bool:
+    """Return whether a ``set`` follows a ``rewrite`` that makes NGINX skip it for some requests."""
+    may_have_stopped = False
+    for item in directives:
+        for child in (item.block or ()) if item.name == "if" else (item,):
+            if child.name == "set" and may_have_stopped:
+                return True
+            may_have_stopped |= child.name == "rewrite" and child.arguments[2:] in (("break",), ("last",))
+    return False
+
+
 def resolve(directives: Sequence[Directive]) -> list[tuple[Directive, tuple[Condition, ...]]]:
     """Return the directives without variables, each with its conditions. Raises: ValueError."""
     return _Resolver(assigned_names(directives)).resolve(directives)

@@ -138,6 +138,7 @@ class _SnippetReader:
         resolved = snippet_variables.resolve(directives)
         for directive, conditions in sorted(resolved, key=lambda item: item[0].name != "auth_request_set"):
             self._read_directive(directive, conditions)
+        self._check_request_headers(directives)
         return Snippet(
             tuple(self._headers),
             (*self._rewrite_steps, *self._unanswered_locations),
@@ -154,6 +155,17 @@ class _SnippetReader:
             else snippet_variables.assigned_names(directives),
             tuple(dict.fromkeys(self._ignored)),
         )
+
+    def _check_request_headers(self, directives: Sequence[Directive]) -> None:
+        """Reject variables that a rewrite would give other values than in NGINX, if a pod may trust them."""
+        headers = [header for header in self._headers if header.action == "request"]
+        if not headers or not snippet_variables.assigned_names(directives):
+            return
+        if snippet_variables.sets_after_rewrite(directives):
+            raise ValueError("set: in a snippet that sets request headers, move it before the rewrite")
+        is_rerouted = any(step.phase == "server" and not step.status for step in self._rewrite_steps)
+        if is_rerouted and any(header.conditions for header in headers):
+            raise ValueError("set: with a rewrite in a server-snippet, request headers cannot use an `if`")
 
     def _read_directive(self, directive: Directive, conditions: tuple[Condition, ...]) -> None:
         name, arguments, block = directive
