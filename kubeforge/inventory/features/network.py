@@ -113,7 +113,6 @@ TUNNELS = (
             files=(
                 "/etc/modules-load.d/kubeforge-cni.conf",
                 "/etc/systemd/networkd.conf.d/kubeforge-cni.conf",
-                "/etc/NetworkManager/conf.d/kubeforge-cni.conf",
                 "/etc/kubeforge/network-plugin",
             )
         ),
