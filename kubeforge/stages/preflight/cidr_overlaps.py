@@ -127,7 +127,9 @@ def _machine_uses(
             via = f" via {route.gateway or route.interface}" if route.gateway or route.interface else ""
             yield _Use(name, network, f"the route to {network}{via}", route)
     for address in host.name_servers:
-        if (network := _parse(address)) and network[0] != inventory.dns_service_ip:
+        # Before the installation, this is another cluster's DNS, as on a KubeVirt VM.
+        is_cluster_dns = is_installed and address == str(inventory.dns_service_ip)
+        if (network := _parse(address)) and not is_cluster_dns:
             yield _Use(name, network, f"the name server {address}")
 
 
@@ -175,7 +177,7 @@ def _inventory_uses(inventory: model.Inventory) -> Iterator[_Use]:
         "backup.s3.endpoint": [settings.backup.s3.endpoint],
     }
     for key, values in (outside | anywhere).items():
-        for network in dict.fromkeys(filter(None, map(_host_address, values))):
+        for network in sorted({network for text in values if (network := _host_address(text))}, key=str):
             yield _Use("inventory", network, f"{network[0]} in {key}", may_be_service=key in anywhere)
 
 

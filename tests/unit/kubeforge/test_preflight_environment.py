@@ -122,7 +122,7 @@ def test_summary_route_or_possible_cluster_ip_only_warns_before_the_installation
     [
         "route=0.0.0.0/1 dev tun0\nroute=default via 192.168.2.1 dev eth1 metric 200",
         "link_address=cni0 10.244.0.1/24\nroute=10.244.0.0/24 dev cni0 proto kernel",
-        "link_address=kube-ipvs0 10.96.0.1/32\nname_server=10.96.0.10",
+        "link_address=kube-ipvs0 10.96.0.1/32",
         f"link_address={pod_routes.VXLAN_DEVICE} 10.244.0.0/32",
         f"link_address={wireguard.DEVICE} 10.244.0.0/32",
         f"route=10.244.9.0/24 via 192.168.1.99 dev eth0 proto {pod_routes.PROTOCOL}",
@@ -133,6 +133,11 @@ def test_summary_route_or_possible_cluster_ip_only_warns_before_the_installation
 )
 def test_default_routes_and_the_clusters_own_networks_are_no_overlaps(check, lines, installed):
     assert check(lines, installed=installed) == ([], [])
+
+
+def test_address_of_cluster_dns_is_another_clusters_name_server_before_the_installation(check):
+    assert "the name server 10.96.0.10" in check("name_server=10.96.0.10")[0][0]
+    assert check("name_server=10.96.0.10", installed=True) == ([], [])
 
 
 def test_routes_of_an_installed_cni_plugin_are_no_overlaps(check):
