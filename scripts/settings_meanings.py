@@ -172,6 +172,11 @@ SECTIONS = (
                 "use `vxlan`."
             ),
             "network.mtu": "The pods' MTU. `0` detects it.",
+            "network.vxlan_port": "The UDP port of VXLAN. See [VMware](networking.md#vxlan-on-vmware).",
+            "network.vxlan_checksum_offload": (
+                "Whether VXLAN leaves checksums to the network card. By default, the built-in network does "
+                "unless the machine has a vmxnet3 card."
+            ),
             "network.encryption": (
                 "[Encrypts pod traffic](networking.md#encryption-with-wireguard-or-ipsec) between machines."
             ),

@@ -151,6 +151,12 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
         return self.debian_release or 12
 
 
+class CloudSettingsWithVxlanPort(CloudSettings, frozen=True, kw_only=True):
+    """The settings of a cluster that changes `network.vxlan_port`, which the cloud's firewall must open."""
+
+    vxlan_port: int
+
+
 class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     """A provisioned machine, as the stack outputs describe it.
 

@@ -15,15 +15,12 @@ from typing import Any, Literal
 
 import msgspec
 
-from kubeforge.config import addons, schema
+from kubeforge.config import addons, pod_network, schema
 
 BUILT_IN = "kubeforge"
 NONE = "none"
-VXLAN_PORT = 8472
-"""The UDP port of every plugin's tunnel, and the only one that cloud firewalls open for pod traffic.
-
-It is the default of flannel and Cilium. Calico is configured to use it.
-"""
+VXLAN_PORT = pod_network.VXLAN_PORT
+"""The default of `network.vxlan_port`, which is the only port that cloud firewalls open for pod traffic."""
 _VXLAN = f"udp {VXLAN_PORT}"
 _NATIVE_ROUTING_VALUES = ("autoDirectNodeRoutes", "ipv4NativeRoutingCIDR")
 _INSPECTED_VALUES = ("tunnelPort", "tunnelProtocol", "k8sServiceHost")
@@ -109,11 +106,13 @@ def is_third_party(settings: schema.ClusterSettings) -> bool:
 
 def node_traffic(settings: schema.ClusterSettings) -> tuple[str, ...]:
     """Return what the pod network sends between nodes. An unknown plugin may need any port."""
+    vxlan = f"udp {settings.network.vxlan_port}"
     if not is_third_party(settings):
-        return (_VXLAN,) if settings.network.mode == "vxlan" else ()
+        return (vxlan,) if settings.network.mode == "vxlan" else ()
     if not (plugin := PLUGINS.get(settings.network.plugin)):
         return ("all",)
-    return tuple(dict.fromkeys((*plugin.traffic, f"udp {_tunnel_port(settings)}")))
+    traffic = (vxlan if entry == _VXLAN else entry for entry in plugin.traffic)
+    return tuple(dict.fromkeys((*traffic, f"udp {_tunnel_port(settings)}")))
 
 
 def pod_traffic(settings: schema.ClusterSettings) -> tuple[str, ...]:
@@ -131,7 +130,7 @@ def _tunnel_port(settings: schema.ClusterSettings) -> int:
                 return int(port)
             if addon.chart.values.get("tunnelProtocol") == "geneve":
                 return 6081
-    return VXLAN_PORT
+    return settings.network.vxlan_port
 
 
 def needs_addons(settings: schema.ClusterSettings) -> bool:
@@ -213,6 +212,8 @@ def _cilium_values(settings: schema.ClusterSettings) -> dict[Any, Any]:
         }
     if settings.network.mtu:
         values["MTU"] = settings.network.mtu
+    if settings.network.vxlan_port != VXLAN_PORT:
+        values["tunnelPort"] = settings.network.vxlan_port
     return values
 
 
@@ -266,6 +267,7 @@ def validate_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[
             ("network", "mtu"),
             "with network.mode routes, flannel uses the interface's MTU; remove this setting",
         )
+    yield from _validate_vxlan_settings(settings)
     if plugin := PLUGINS.get(name):
         for number, addon in enumerate(settings.addons, start=1):
             if addon.name == name and addon.source_type and addon.source_type != plugin.source:
@@ -286,16 +288,29 @@ def validate_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[
         )
 
 
+def _validate_vxlan_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...], str]]:
+    network = settings.network
+    for key, is_set, plugins in (
+        ("vxlan_port", network.vxlan_port != VXLAN_PORT, (BUILT_IN, *PLUGINS)),
+        ("vxlan_checksum_offload", network.vxlan_checksum_offload is not None, (BUILT_IN, "calico")),
+    ):
+        if is_set and network.plugin not in plugins:
+            yield ("network", key), f"this has no effect with network.plugin {network.plugin}; remove it"
+        elif is_set and network.mode != "vxlan":
+            yield ("network", key), "this applies only to network.mode vxlan; set that, or remove this"
+
+
 def plugin_warnings(settings: schema.ClusterSettings, *, prefers_dns_pods: bool = False) -> Iterator[str]:
     """Yield what works differently than the plugin's users expect.
 
     With `prefers_dns_pods`, only the cluster knows whether it has them; see `stages.addons.dns_pods`.
     """
     port = _tunnel_port(settings)
-    if port != VXLAN_PORT and settings.provider not in ("none", "local", "libvirt"):
+    if port != settings.network.vxlan_port and settings.provider not in ("none", "local", "libvirt"):
         yield (
             f"cilium's values move its tunnel to {port}/udp, but the cloud's firewall opens only "
-            f"{VXLAN_PORT}/udp, so pods cannot reach other nodes; set tunnelPort: {VXLAN_PORT}"
+            f"{settings.network.vxlan_port}/udp, so pods cannot reach other nodes; "
+            f"set network.vxlan_port: {port}"
         )
     if needs_dns_pods(settings) and not prefers_dns_pods:
         yield dns_label_warning(settings)
@@ -370,6 +385,10 @@ def ansible_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
             "links": list(plugin.links if plugin else ()),
             "conflist": plugin.conflist if plugin else "",
         }
+    if settings.network.vxlan_port != VXLAN_PORT:
+        result["kubeforge_vxlan_port"] = settings.network.vxlan_port
+    if settings.network.vxlan_checksum_offload is not None:
+        result["kubeforge_vxlan_checksum_offload"] = str(settings.network.vxlan_checksum_offload).lower()
     if not settings.kube_proxy:
         result["kubeforge_kube_proxy"] = False
     return result

@@ -48,10 +48,13 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     first: int
     last: int
     why: str
+    default_port: int = 0
+    """If a setting has moved the port, its default. That identifies the rule, so it is updated in place."""
 
     @property
     def name(self) -> str:
-        return f"{self.to}-from-{self.source}-{self.protocol}-{self.first}".replace("_", "-")
+        port = self.default_port or self.first
+        return f"{self.to}-from-{self.source}-{self.protocol}-{port}".replace("_", "-")
 
 
 def _build_rule(
@@ -132,6 +135,9 @@ def peer_cidrs(settings: cloud.CloudSettings, peer: Peer) -> list[str]:
 def rules(settings: cloud.CloudSettings) -> tuple[Rule, ...]:
     """The whole table for one cluster."""
     result = [*_BASE_RULES, *(_METRICS_RULES if settings.access.metrics else ())]
+    if isinstance(settings, cloud.CloudSettingsWithVxlanPort):
+        moved = {"first": settings.vxlan_port, "last": settings.vxlan_port, "default_port": VXLAN}
+        result = [msgspec.structs.replace(rule, **moved) if rule.first == VXLAN else rule for rule in result]
     # Traffic to a public address arrives from outside, even from machines in the same network.
     nodes: tuple[Peer, ...] = (
         ("control_plane", "workers") if settings.access.mode == "private" else ("nodes_outside",)

@@ -275,5 +275,7 @@ kube_network_load_balancer_router_ids: "{{ kubeforge_load_balancer_router_ids | 
 kube_network_mode: "{{ 'none' if kubeforge_network_plugin is defined else kubeforge_network_mode }}"
 kube_network_encryption: "{{ kubeforge_network_encryption | default('none') }}"
 kube_network_mtu: "{{ kubeforge_network_mtu | default(0) }}"
+kube_network_vxlan_port: "{{ kubeforge_vxlan_port | default(8472) }}"
+kube_network_vxlan_checksum_offload: "{{ kubeforge_vxlan_checksum_offload | default('auto') }}"
 kube_network_log_verbosity: "{{ kubeforge_log_verbosity }}"
 kube_network_extra_flags: "{{ kubeforge_flags['kube-network'] | default({}) }}"

@@ -61,7 +61,7 @@ FEATURES = {
     "unmanaged-firewall": Feature({"manage_firewall": False}),
     "restricted": Feature({"hardening": "restricted"}),
     "not-hardened": Feature({"hardening": "none", "encryption_at_rest": "aescbc"}),
-    "vxlan": Feature({"network.mode": "vxlan", "network.mtu": 1400}),
+    "vxlan": Feature({"network.mode": "vxlan", "network.mtu": 1400, "network.vxlan_port": 4790}),
     "iptables": Feature({"proxy_mode": "iptables", "proxy_config": {"conntrack": {"min": 262144}}}),
     "bgp": Feature(
         {
@@ -238,6 +238,7 @@ EXEMPT = {
     "cgroup_driver": "Running pods stay in their cgroups, so it cannot be changed with a workload.",
     "container_runtime.endpoint": "Running pods cannot move to another runtime.",
     "network.encryption": "The kernel needs WireGuard or ESP; see `make test-emulated`.",
+    "network.vxlan_checksum_offload": "flannel, which the walks combine with VXLAN, has no such setting.",
     "kube_proxy": "Without a replacement, the workload's Service stops working.",
     "dns.provider": "It needs CoreDNS; tests/e2e/test_migrated_settings.py switches to it and back.",
     "dns.image": "It applies only to CoreDNS.",

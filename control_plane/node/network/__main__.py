@@ -19,7 +19,16 @@ from control_plane.component_base import app, logs, subprocesses
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
-from control_plane.node.network import bgp, bgp_speaker, ipsec, keepalived, vrrp, wireguard
+from control_plane.node.network import (
+    bgp,
+    bgp_speaker,
+    checksum_offload,
+    ipsec,
+    keepalived,
+    pod_routes,
+    vrrp,
+    wireguard,
+)
 from control_plane.node.network.agent import NetworkAgent, Settings, clean_up_node_network
 from control_plane.node.network.host_ports import HostPorts
 from control_plane.node.network.policy import families
@@ -35,6 +44,8 @@ FLAG_SET = FlagSet(
         Flag("cluster-cidr", "strings", (), "pod CIDRs, one for each IP family"),
         Flag("mode", "string", "routes", '"routes" (nodes on one link), "vxlan" or "none"'),
         Flag("mtu", "int", 0, "MTU of pods (default: the node interface's MTU minus the tunnel's overhead)"),
+        Flag("vxlan-port", "int", pod_routes.VXLAN_PORT, "UDP port of VXLAN, the same on all nodes"),
+        Flag("vxlan-checksum-offload", "string", "auto", '"true", "false" or "auto" (off with vmxnet3)'),
         Flag(
             "encryption",
             "string",
@@ -96,11 +107,17 @@ def settings_from_flags(values: Values, bgp_settings: bgp_speaker.Settings | Non
         raise UsageError(
             f"--encryption must be 'none', 'wireguard' or 'ipsec', not {values.get_string('encryption')!r}"
         )
+    if not 0 < values.get_int("vxlan-port") < 2**16:
+        raise UsageError(f"--vxlan-port must be between 1 and 65535, not {values.get_int('vxlan-port')}")
+    if (offload := values.get_string("vxlan-checksum-offload")) not in checksum_offload.MODES:
+        raise UsageError(f"--vxlan-checksum-offload must be 'auto', 'true' or 'false', not {offload!r}")
     return Settings(
         node_name=values.node_name(),
         cluster_cidrs=cidrs,
         mode=values.get_string("mode"),
         mtu=values.get_int("mtu"),
+        vxlan_port=values.get_int("vxlan-port"),
+        vxlan_checksum_offload=offload,
         cni_conf_dir=values.get_string("cni-conf-dir"),
         cni_bin_dir=values.get_string("cni-bin-dir"),
         cni_cache_dir=values.get_string("cni-cache-dir"),

@@ -51,6 +51,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     cni_bin_dir: str = "/usr/lib/cni"
     cni_cache_dir: str = "/var/lib/cni"
     routed: tuple[AddressRange, ...] = ()
+    vxlan_port: int = pod_routes.VXLAN_PORT
+    vxlan_checksum_offload: str = "auto"
 
 
 class NetworkAgent:
@@ -140,7 +142,9 @@ class NetworkAgent:
                 self._node_informer.lister.list(), settings.node_name, settings.mode
             )
             if settings.mode == "vxlan":
-                await vxlan.ensure_device(address, cidrs, mtu, targets)
+                await vxlan.ensure_device(
+                    address, cidrs, mtu, targets, settings.vxlan_port, settings.vxlan_checksum_offload
+                )
             for ipv6 in families:
                 family_peers = [peer for peer in targets if (":" in peer.pod_cidr) == ipv6]
                 family_routes = {

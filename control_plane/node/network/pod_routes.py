@@ -1,8 +1,8 @@
 """Computes the routes and VXLAN entries that lead to other nodes' pods. No I/O.
 
 Two modes: ``routes`` (host-gw) sends a pod's packet to the other node's address directly and needs all nodes
-on one link; ``vxlan`` wraps it in UDP (port 8472, VNI 1) and works across any IP network, which may be of
-one family while pods have two.
+on one link; ``vxlan`` wraps it in UDP (by default port 8472) and works across any IP network, which may be
+of one family while pods have two.
 
 Source: CNI specification 1.0.0; flannel's host-gw and vxlan backends for the technique.
 """

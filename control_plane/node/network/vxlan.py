@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from control_plane.component_base import subprocesses
-from control_plane.node.network import pod_routes
+from control_plane.node.network import checksum_offload, pod_routes
 
 
 async def run_ip_command_json(*arguments: str) -> list[dict[str, Any]]:
@@ -17,11 +17,16 @@ async def run_ip_command_json(*arguments: str) -> list[dict[str, Any]]:
 
 
 async def ensure_device(
-    address: str, cidrs: Sequence[str], mtu: int, targets: tuple[pod_routes.Peer, ...]
+    address: str,
+    cidrs: Sequence[str],
+    mtu: int,
+    targets: tuple[pod_routes.Peer, ...],
+    port: int = pod_routes.VXLAN_PORT,
+    offload: str = "auto",
 ) -> None:
     """Sets up the device, with the first address of each local pod CIDR, and syncs its peers.
 
-    Raises: ``CommandError``.
+    Raises: ``CommandError``, ``OSError``.
     """
     links = {link["ifname"]: link for link in await run_ip_command_json("-d", "address", "show")}
     existing_link = links.get(pod_routes.VXLAN_DEVICE)
@@ -31,6 +36,7 @@ async def ensure_device(
     if existing_link is not None and (
         info.get("local", info.get("local6")) != address
         or existing_link.get("address") != mac
+        or info.get("port") != port
         or existing_link.get("mtu") != mtu
     ):
         await subprocesses.run("ip", "link", "del", pod_routes.VXLAN_DEVICE)
@@ -38,7 +44,7 @@ async def ensure_device(
     if existing_link is None:
         lines = [
             f"link add {pod_routes.VXLAN_DEVICE} type vxlan id {pod_routes.VXLAN_VNI} local {address} "
-            f"dstport {pod_routes.VXLAN_PORT} nolearning",
+            f"dstport {port} nolearning",
             f"link set {pod_routes.VXLAN_DEVICE} address {mac} mtu {mtu} up",
         ]
     assigned_addresses = {item.get("local") for item in (existing_link or {}).get("addr_info") or ()}
@@ -48,6 +54,7 @@ async def ensure_device(
             lines.append(f"address replace {tunnel_ip}/{length} dev {pod_routes.VXLAN_DEVICE}")
     if lines:
         await subprocesses.run("ip", "-batch", "-", stdin="\n".join(lines).encode())
+    checksum_offload.ensure(pod_routes.VXLAN_DEVICE, enabled=checksum_offload.is_wanted(offload))
     await _sync_peers(targets)
 
 

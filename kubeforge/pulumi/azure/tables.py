@@ -38,7 +38,8 @@ _METRICS = tuple(
 
 def rule_priority(rule: firewall.Rule) -> int:
     """Return a rule's priority, from 100 to 477. It is independent of other rules, so none collide."""
-    if (key := (rule.first, rule.to, rule.source)) in _METRICS:
+    port = rule.default_port or rule.first
+    if (key := (port, rule.to, rule.source)) in _METRICS:
         return _METRICS_PRIORITY + _METRICS.index(key)
     roles, peers = typing.get_args(firewall.Role), typing.get_args(firewall.Peer)
     # Newer peers come after all others, so that the priorities in existing clusters do not change.
@@ -46,7 +47,7 @@ def rule_priority(rule: firewall.Rule) -> int:
         pair = roles.index(rule.to) * _FIRST_PEERS + peers.index(rule.source)
     else:
         pair = len(roles) * peers.index(rule.source) + roles.index(rule.to)
-    return _FIRST_PRIORITY + pair * 8 + _PORTS.index((rule.protocol, rule.first))
+    return _FIRST_PRIORITY + pair * 8 + _PORTS.index((rule.protocol, port))
 
 
 def provider_id(machine: str) -> str:

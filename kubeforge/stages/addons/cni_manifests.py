@@ -59,7 +59,7 @@ def overridden_values(name: str, objects: Sequence[Object], settings: schema.Clu
             _CONFIGURERS[name][1](configured_object, settings)
             applied = dict(_network_values(configured_object))
             warnings += [
-                f"{key} is set in its manifests, but the settings pod_cidr, network.mode and network.mtu "
+                f"{key} is set in its manifests, but the settings pod_cidr and network "
                 f"{f'make it {applied[key]}' if key in applied else 'remove it'}; change those, or set "
                 "network.plugin: none in a new cluster"
                 for key, value in _network_values(obj)
@@ -97,6 +97,8 @@ def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
     backend: dict[str, Any] = {"Type": "vxlan" if uses_vxlan else "host-gw"}
     if settings.network.mtu:
         backend["MTU"] = settings.network.mtu + _VXLAN_OVERHEAD_BYTES
+    if settings.network.vxlan_port != network_plugins.VXLAN_PORT:
+        backend["Port"] = settings.network.vxlan_port
     pods = settings.pod_cidr
     network |= {"EnableIPv4": pods.ipv4 is not None, "EnableIPv6": pods.ipv6 is not None, "Backend": backend}
     network |= {"Network": str(pods.ipv4)} if pods.ipv4 else {}
@@ -119,7 +121,9 @@ def _configure_calico(obj: Object, settings: schema.ClusterSettings) -> bool:
         "CALICO_IPV4POOL_VXLAN": "Always" if uses_vxlan else "Never",
     }
     if uses_vxlan:
-        desired_env["FELIX_VXLANPORT"] = str(network_plugins.VXLAN_PORT)
+        desired_env["FELIX_VXLANPORT"] = str(settings.network.vxlan_port)
+    if (offload := settings.network.vxlan_checksum_offload) is not None:
+        desired_env["FELIX_FEATUREDETECTOVERRIDE"] = f"ChecksumOffloadBroken={str(not offload).lower()}"
     pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
     for container in pod.get("containers") or ():
         if container.get("name") == "calico-node":

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import families, libvirt, network_plugins, schema
+from kubeforge.config import cloud, families, libvirt, network_plugins, pod_network, schema
 from kubeforge.config import local_machines as sizes
 from kubeforge.inventory import clouds, example_addresses, hybrid, model, ssh_options
 from kubeforge.inventory import yaml_reader as source
@@ -44,7 +44,7 @@ def provider(inventory: model.Inventory, state: states.ClusterState) -> interfac
         ),
         libvirt=_libvirt_settings(inventory),
         cache_dir=cache.default_root(),
-        cloud=inventory.settings.cloud,
+        cloud=_cloud_settings(inventory),
         backup_target=inventory.settings.backup.iam_role_target
         if inventory.settings.provider == "aws"
         else "",
@@ -62,6 +62,13 @@ def _kernel_modules(settings: schema.ClusterSettings) -> tuple[str, ...]:
     if settings.kube_proxy and settings.proxy_mode == "ipvs":
         modules.append("ip_vs")
     return (*modules, *network_plugins.kernel_modules(settings))
+
+
+def _cloud_settings(inventory: model.Inventory) -> cloud.CloudSettings:
+    settings, port = inventory.settings.cloud, inventory.settings.network.vxlan_port
+    if port == pod_network.VXLAN_PORT:
+        return settings
+    return cloud.CloudSettingsWithVxlanPort(**msgspec.structs.asdict(settings), vxlan_port=port)
 
 
 def _libvirt_settings(inventory: model.Inventory) -> libvirt.LibvirtSettings:

@@ -11,6 +11,8 @@ kube_network_load_balancer_interface: ""
 kube_network_load_balancer_router_ids: 100-250
 kube_network_mode: routes
 kube_network_mtu: 0
+kube_network_vxlan_port: 8472
+kube_network_vxlan_checksum_offload: auto
 kube_network_encryption: none
 kube_network_encryption_packages:
   none: []

@@ -58,6 +58,14 @@ argument_specs:
         description: The MTU of pod interfaces, or 0 to detect it.
         type: int
         default: 0
+      kube_network_vxlan_port:
+        description: The UDP port of VXLAN, which must be the same on all nodes.
+        type: int
+        default: 8472
+      kube_network_vxlan_checksum_offload:
+        description: Whether VXLAN leaves checksums to the network card, one of auto, true and false.
+        type: str
+        default: auto
       kube_network_encryption:
         description: The encryption of traffic between nodes, one of none, wireguard and ipsec.
         type: str

@@ -15,6 +15,8 @@ __kube_network_flags:
   mode: "{{ kube_network_mode }}"
   mtu: "{{ kube_network_mtu or none }}"
   v: "{{ kube_network_log_verbosity }}"
+  vxlan-checksum-offload: "{{ kube_network_vxlan_checksum_offload if kube_network_vxlan_checksum_offload != 'auto' else none }}"
+  vxlan-port: "{{ kube_network_vxlan_port if kube_network_vxlan_port | int != 8472 else none }}"
 __kube_network_unit:
   description: Kubernetes pod network
   program: "{{ kube_network_program }}"

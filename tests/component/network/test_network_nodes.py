@@ -15,7 +15,7 @@ from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.lib.clock import RealClock
-from control_plane.node.network import masquerade, pod_routes
+from control_plane.node.network import checksum_offload, masquerade, pod_routes
 from control_plane.node.network.agent import CONFIG_NAME, NetworkAgent, Settings
 from tests.component.netns import Namespace, Namespaces, query_server
 from tests.waiting import eventually
@@ -45,7 +45,7 @@ class Machine:
         self.space, self.name, self.folder = space, f"n{number}", directory
         self.address = f"10.232.0.{number}"
 
-    def reconcile(self, nodes: list[dict[str, Any]], mode: str, *, times: int = 1) -> None:
+    def reconcile(self, nodes: list[dict[str, Any]], mode: str, *, times: int = 1, **options: Any) -> None:
         async def work() -> None:
             client = cast(Client, None)
             factory = SharedInformerFactory(client)
@@ -56,6 +56,7 @@ class Machine:
                 mode=mode,
                 cni_conf_dir=str(self.folder),
                 cni_cache_dir=str(self.folder / "cache"),
+                **options,
             )
             may_start_pods = asyncio.Event()
             may_start_pods.set()
@@ -172,6 +173,19 @@ def test_pods_reach_pods_nodes_and_external_hosts(machines: Any, mode: str) -> N
     for machine, (pod, _) in zip(nodes, pods, strict=True):
         machine.space.exec("ip", "-json", "link")
         assert pod.name
+
+
+def test_vxlan_follows_changes_of_its_port_and_checksum_offload(machines: Any) -> None:
+    spaces, (first, second, _) = machines
+    objects = [node_object(1), node_object(2)]
+    spaces.serve(second.space, 8080, "n2")
+    for port, offload in ((8472, "false"), (4790, "false"), (4790, "true")):
+        for machine in (first, second):
+            machine.reconcile(objects, "vxlan", vxlan_port=port, vxlan_checksum_offload=offload)
+        assert f"dstport {port} " in first.space.exec("ip", "-d", "link", "show", pod_routes.VXLAN_DEVICE)
+        is_enabled = first.space.call(lambda: checksum_offload.is_enabled(pod_routes.VXLAN_DEVICE))
+        assert is_enabled == (offload == "true")
+        assert request_until_reachable(first.space, "10.245.2.0")[0] == "n2"
 
 
 def test_pod_traffic_is_masqueraded_to_node_ip_on_multi_address_node(machines: Any) -> None:
