@@ -12,6 +12,7 @@ Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 from __future__ import annotations
 
 import base64
+import re
 import secrets
 from collections.abc import Sequence
 
@@ -56,6 +57,11 @@ def write(keys: Sequence[Key]) -> str:
     return "".join(
         f"{key.secret}\n" if key.name == _FIRST_KEY_NAME else f"{key.secret} {key.name}\n" for key in keys
     )
+
+
+def is_encrypting(config: str) -> bool:
+    """Return whether a configuration from `render` encrypts what is written, whichever keys it has."""
+    return re.search(r"providers:\s+- identity:", config) is None
 
 
 def render(keys: Sequence[Key], first: str) -> str:

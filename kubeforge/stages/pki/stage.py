@@ -229,7 +229,7 @@ class _PkiReconciler:
             self._write_unless_dry_run(path, encryption.write(keys))
             self._record_change(ADMIN_HOST, f"pki/{encryption.KEY_PATH}", "create", "missing")
         config = self.state.encryption_config_file
-        is_encrypting = config.exists() and config.read_text() != encryption.render(keys, "none")
+        is_encrypting = config.exists() and encryption.is_encrypting(config.read_text())
         can_encrypt = is_new or (file_existed and (may_start or is_encrypting))
         first_provider = requested_provider if can_encrypt else "none"
         text = encryption.render(keys, first_provider)

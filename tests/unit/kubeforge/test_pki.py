@@ -17,7 +17,7 @@ from kubeforge import errors
 from kubeforge.config.api_endpoint import ApiSettings
 from kubeforge.config.pki import Algorithm
 from kubeforge.inventory import load, model
-from kubeforge.stages.pki import encryption, stage
+from kubeforge.stages.pki import encryption, rotation, stage
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -288,6 +288,17 @@ def test_existing_cluster_enables_encryption_at_rest_in_two_runs(
     assert _encryption_providers(state, machine) == ["secretbox", "aescbc", "identity"]
     stage.run(inventory, state, NOW)
     assert _encryption_providers(state, machine) == ["identity", "aescbc", "secretbox"]
+
+
+def test_rotation_does_not_start_encrypting_before_the_key_is_distributed(
+    inventory: model.Inventory, state: states.ClusterState
+) -> None:
+    stage.run(inventory, state, NOW)
+    encrypting = _with_encryption_at_rest(inventory, "secretbox")
+    stage.run(encrypting, state, NOW, may_start_encrypting=False)
+    rotation.EncryptionKeyRotation(state).begin_rotation()
+    assert stage.run(encrypting, state, NOW, may_start_encrypting=False).encrypts_later
+    assert _encryption_providers(state, inventory.control_plane[0])[0] == "identity"
 
 
 @pytest.mark.parametrize("provider", ["aescbc", "secretbox", "none"])
