@@ -7,17 +7,22 @@ import json
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Sequence
+
+from ansible_collections.kubeforge.machine.plugins.remote import ip_sets
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 _IPTABLES = [f"{family}-{backend}" for family in ("iptables", "ip6tables") for backend in ("legacy", "nft")]
 _JUMP = re.compile(r" -[jg] (\S+)")
+_QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _CALICO_COMMENT = re.compile(r' --comment "?cali:')
 
 
-def _output(*arguments: str, text: str = "") -> str:
+def _output(*arguments: str) -> str:
     if not shutil.which(arguments[0]):
         return ""
-    return subprocess.run(arguments, input=text, capture_output=True, text=True, check=False).stdout
+    return subprocess.run(arguments, capture_output=True, text=True, check=False).stdout
 
 
 def removal_script(saved: str, prefixes: tuple[str, ...]) -> str:
@@ -31,7 +36,8 @@ def removal_script(saved: str, prefixes: tuple[str, ...]) -> str:
         elif line.startswith("-A ") and not line[3:].startswith(prefixes):
             # Calico also adds rules that jump nowhere.
             is_calico = "cali-" in prefixes and _CALICO_COMMENT.search(line)
-            if is_calico or any(target.startswith(prefixes) for target in _JUMP.findall(line)):
+            targets = _JUMP.findall(_QUOTED.sub("", line))
+            if is_calico or any(target.startswith(prefixes) for target in targets):
                 rules.append(f"-D {line[3:]}")
         elif line == "COMMIT" and (chains or rules):
             script += [table, *rules, *(f"-{verb} {chain}" for verb in "FX" for chain in chains), line]
@@ -44,10 +50,19 @@ def remove_chains(prefixes: Sequence[str]) -> None:
         return
     for program in _IPTABLES:
         if script := removal_script(_output(f"{program}-save"), tuple(prefixes)):
-            _output(f"{program}-restore", "--noflush", text=script)
-    for name in _output("ipset", "list", "-name").split():
-        if name.startswith(tuple(prefixes)):
-            _output("ipset", "destroy", name)
+            arguments = [f"{program}-restore", "--noflush", "--wait=60"]
+            result = subprocess.run(arguments, input=script, capture_output=True, text=True, check=False)
+            if result.returncode:
+                raise Failure(
+                    f"{arguments[0]} cannot delete the chains that start with {', '.join(prefixes)}: "
+                    f"{result.stderr.strip()[-400:]}"
+                )
+    # nftables releases a deleted rule's sets a moment later. Those that others' rules use stay.
+    names = [name for name in ip_sets.names() if name.startswith(tuple(prefixes))]
+    for _ in range(10):
+        if not (names := [name for name in names if not ip_sets.destroy(name)]):
+            break
+        time.sleep(0.1)
 
 
 def _is_within(text: str, cidr: str) -> bool:
@@ -62,5 +77,6 @@ def remove_pod_routes(cidrs: Sequence[str]) -> None:
         for route in json.loads(_output("ip", "-json", family, "route", "show", "root", cidr) or "[]"):
             # The kernel's own routes go with their interfaces, which may be somebody else's.
             if route.get("protocol") != "kernel" and _is_within(route["dst"], cidr):
-                _output("ip", family, "route", "delete", *route.get("type", "").split(), route["dst"])
+                selector = [*route.get("type", "").split(), route["dst"]]
+                _output("ip", family, "route", "delete", *selector, "proto", route.get("protocol", "boot"))
         _output("ip", family, "address", "flush", "dev", "tunl0", "to", cidr)
