@@ -112,6 +112,9 @@
   gather_facts: false
   strategy: free
   tasks:
+    - name: Check that no volume stays behind in another directory
+      kubeforge.machine.prune: {features: {}, wanted: [], only_volumes: true, volume_directory: "{{ node_storage_path }}"}
+      tags: [node_storage, node_storage_configure]
     - name: Local volumes
       ansible.builtin.import_role: {name: node_storage, rolespec_validate: false}
 

@@ -40,6 +40,9 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `command` runs once its units have stopped. `packages` bring services, and are purged if KubeForge
     installed them and no path matches `packages_in_use`. `chains` has prefixes of iptables chains and IP
     sets, and `tables` has nftables tables. `sysctls` are turned on by the feature's programs.
+
+    If the administrator has written the packages' `configuration` file, they and their service stay.
+    `used_with` is a unit, a flag and a value: nothing is removed while the installed unit has that flag.
     """
 
     files: tuple[str, ...] = ()
@@ -48,6 +51,8 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     user: str = ""
     packages: tuple[str, ...] = ()
     packages_in_use: tuple[str, ...] = ()
+    configuration: str = ""
+    used_with: tuple[str, ...] = ()
     links: tuple[str, ...] = ()
     tables: tuple[str, ...] = ()
     chains: tuple[str, ...] = ()

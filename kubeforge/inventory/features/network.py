@@ -19,6 +19,7 @@ PROXY_HEALTH_PORT = 10256
 _PLUGIN_CLEANUP = {
     "flannel": Cleanup(
         paths=("/run/flannel", "/opt/cni/bin/flannel", "/var/lib/cni/flannel", "/var/lib/cni/*/cbr0*"),
+        links=("flannel-wg", "flannel-wg-v6", "flannel.ipip"),
         tables=("ip flannel-ipv4", "ip6 flannel-ipv6"),
         chains=("FLANNEL-",),
     ),
@@ -34,9 +35,9 @@ _PLUGIN_CLEANUP = {
             ),
             "/var/lib/cni/results/k8s-pod-network-*",
         ),
-        links=("vxlan-v6.calico", "wireguard.cali", "wg-v6.cali"),
-        tables=("ip calico", "ip6 calico"),
-        chains=("cali-", "cali40", "cali60"),
+        links=("vxlan-v6.calico", "wireguard.cali", "wg-v6.cali", "bpfin.cali"),
+        tables=("ip calico", "ip6 calico", "arp calico-arp"),
+        chains=("cali-", "cali40", "cali60", "cali4t", "cali6t"),
     ),
     "cilium": Cleanup(
         paths=(
@@ -102,7 +103,7 @@ TUNNELS = (
             and inventory.settings.network.mode == "vxlan"
         ),
         traffic=_pod_network_traffic,
-        cleanup=Cleanup(links=("kubeforge.1",)),
+        cleanup=Cleanup(links=("kubeforge.1",), used_with=("kube-network", "mode", "vxlan")),
     ),
     Feature(
         name="third-party-network",
@@ -124,7 +125,7 @@ TUNNELS = (
             machine.is_node and inventory.settings.network.encryption == "wireguard"
         ),
         traffic=lambda inventory: [Traffic("network.encryption", MACHINES, ("udp 51820",))],
-        cleanup=Cleanup(links=("kubeforge-wg0",)),
+        cleanup=Cleanup(links=("kubeforge-wg0",), used_with=("kube-network", "encryption", "wireguard")),
     ),
     Feature(
         name="ipsec",
@@ -133,6 +134,7 @@ TUNNELS = (
         cleanup=Cleanup(
             packages=("charon-systemd", "strongswan-swanctl", "libstrongswan-standard-plugins"),
             packages_in_use=("/etc/swanctl/conf.d/*",),
+            configuration="/etc/swanctl/swanctl.conf",
         ),
     ),
 )
@@ -174,7 +176,11 @@ SERVICES = (
         runs=lambda inventory, machine: machine.is_node and bool(inventory.settings.network.bgp.peers),
         role="kube_network",
         other_units=(bgp.UNIT,),
-        cleanup=Cleanup(files=("/etc/kubernetes/kube-network-bgp.json",), packages=("bird2",)),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/kube-network-bgp.json",),
+            packages=("bird2",),
+            configuration="/etc/bird/bird.conf",
+        ),
     ),
     Feature(
         name="bgp-sessions",

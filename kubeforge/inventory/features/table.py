@@ -105,6 +105,7 @@ _CONTROL_PLANE = (
             files=("/etc/haproxy/haproxy.cfg", "/etc/haproxy/kubernetes-ca.crt"),
             paths=("/run/haproxy-master.sock", "/run/haproxy.pid", "/run/haproxy/admin.sock"),
             packages=("haproxy",),
+            configuration="/etc/haproxy/haproxy.cfg",
         ),
     ),
     Feature(
@@ -123,6 +124,7 @@ _CONTROL_PLANE = (
             ),
             paths=("/run/kubeforge-vip.*",),
             packages=("keepalived",),
+            configuration="/etc/keepalived/keepalived.conf",
         ),
     ),
     *(

@@ -6,19 +6,25 @@ import grp
 import os
 
 import pytest
+import yaml
 from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     files,
     health,
+    kernel,
     managed_files,
     network_cleanup,
     prune,
     purge,
+    reset,
     role_records,
     systemd,
     undo,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+from kubeforge import resources
+from kubeforge.stages.converge import variables
 
 OURS = "# Written by KubeForge\n"
 
@@ -81,6 +87,7 @@ def machine(tmp_path, monkeypatch):
         monkeypatch.setattr(function, "__defaults__", (records,))
     monkeypatch.setattr(systemd, "LINKS", f"{tmp_path}/systemd/system/*.wants")
     monkeypatch.setattr(purge, "recorded", list)
+    monkeypatch.setattr(systemd, "show", lambda name: {"LoadState": "loaded"})
     monkeypatch.setattr(health, "is_working", lambda name, rollout: True)
     monkeypatch.setattr(
         systemd, "systemctl", lambda *words, timeout=0: result.calls.append(" ".join(words)) or ""
@@ -178,6 +185,60 @@ def test_node_storage_cannot_lose_sight_of_its_volumes(machine, wanted):
     machine.prune(volumes=f"{machine.root}/volumes")
     with pytest.raises(Failure, match=r"still has volumes or snapshots \(1\)"):
         machine.prune(volumes=wanted)
+
+
+@pytest.mark.parametrize(("setting", "is_restored"), [("", True), ("net.example = 1\n", False)])
+def test_sysctl_is_restored_unless_the_inventory_sets_it(machine, monkeypatch, setting, is_restored):
+    machine.features["loopback"] = {"role": "", "units": [], "removable": True, "sysctls": ["net.example"]}
+    machine.create("sysctls", "net.example 0\n")
+    machine.create("sysctl.conf", f"{OURS}{setting}")
+    machine.create("net.example", "1")
+    monkeypatch.setattr(kernel, "ORIGINALS", f"{machine.root}/sysctls")
+    monkeypatch.setattr(kernel, "sysctl_path", lambda name: f"{machine.root}/{name}")
+    monkeypatch.setattr(prune, "SYSCTL_FILE", f"{machine.root}/sysctl.conf")
+    assert machine.prune()["changed"] == is_restored
+    assert kernel.read_sysctl("net.example") == ("0" if is_restored else "1")
+
+
+@pytest.mark.parametrize(("mode", "is_removed"), [("routes", True), ("vxlan", False)])
+def test_tunnel_stays_while_the_installed_service_uses_it(machine, monkeypatch, mode, is_removed):
+    machine.features = {name: variables._feature_table()[name] for name in ("vxlan", "kube-network")}
+    machine.create("systemd/system/kube-network.service", f"{OURS}ExecStart=x --mode={mode}\n")
+    machine.create("net/kubeforge.1")
+    monkeypatch.setattr(prune, "NET", f"{machine.root}/net")
+    assert machine.prune("kube-network", check=True)["changed"] == is_removed
+    assert "interface kubeforge.1: removed" in machine.prune(check=True)["diff"]["prepared"]
+
+
+def test_own_unit_is_stopped_although_the_administrator_also_uses_its_package(machine):
+    machine.features["announcer"] |= {"packages": ["bird2"], "configuration": f"{machine.root}/bird.conf"}
+    machine.create("bird.conf", "the administrator's")
+    machine.create("systemd/system/announcer.service")
+    machine.prune()
+    assert machine.files() == {"bird.conf"} and "stop announcer" in machine.calls
+
+
+def test_volumes_are_checked_before_the_role_replaces_the_unit_that_names_their_directory(machine):
+    plays = yaml.safe_load(resources.path("playbooks/site.yml").read_text())
+    (tasks,) = (play["tasks"] for play in plays if play["hosts"] == "node_storage")
+    params = tasks[0]["kubeforge.machine.prune"] | {"volume_directory": "/srv/other", "held": False}
+    machine.apply("gateway", "systemd/system/gateway.service")
+    machine.create("systemd/system/node-storage.service", f"{OURS}ExecStart=x --path={machine.root}/old\n")
+    assert not prune.run(params, False)["changed"] and not machine.calls
+    machine.create("old/pvc-1/data")
+    with pytest.raises(Failure, match="still has volumes"):
+        prune.run(params, False)
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_reset_removes_the_sockets_of_a_packaged_service_only_if_it_was_configured(
+    machine, monkeypatch, is_configured
+):
+    monkeypatch.setattr(managed_files, "is_configured", lambda name: is_configured)
+    feature = machine.features["haproxy"] | {"paths": ["/run/haproxy.pid"]}
+    params = {key: [] for key in ("users", "units", "links", "tables", "chains", "paths", "mounts")}
+    params |= {"features": {"haproxy": feature}, "wanted": ["haproxy"], "services": {"haproxy": []}}
+    assert bool(reset._with_features(params)["paths"]) == is_configured
 
 
 def test_only_a_plugins_chains_and_the_rules_for_them_are_deleted():

@@ -16,6 +16,7 @@ class ActionModule(RemoteAction):
         "wanted": {"type": "list", "elements": "str", "required": True},
         "volume_directory": {"type": "str", "default": ""},
         "held": {"type": "bool", "default": False},
+        "only_volumes": {"type": "bool", "default": False},
     }
 
     def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:

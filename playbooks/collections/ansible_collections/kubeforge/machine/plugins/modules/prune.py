@@ -29,6 +29,10 @@ options:
     description: Whether a rollout holds back changes, so that services may still use their previous features.
     type: bool
     default: false
+  only_volumes:
+    description: Only check C(volume_directory), and remove nothing.
+    type: bool
+    default: false
 """
 
 EXAMPLES = """

@@ -25,6 +25,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     reset,
     role_records,
     systemd,
+    undo,
     users,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
@@ -33,6 +34,7 @@ Feature = dict[str, Any]
 """Its `role`, its `units`, whether it is `removable`, and the fields of its cleanup."""
 NET = "/sys/class/net"
 GROUP = "kubernetes"
+SYSCTL_FILE = "/etc/sysctl.d/90-kubeforge.conf"
 
 
 def _run(*arguments: str) -> None:
@@ -48,7 +50,15 @@ def _systemctl(*arguments: str) -> None:
 
 def _stop(unit: str) -> None:
     managed_files.disable_unit(unit)
-    _systemctl("stop", unit)
+    # The administrator may have removed the package to which our drop-in belongs.
+    error = systemd.systemctl("stop", unit, timeout=180)
+    if error and systemd.show(unit).get("LoadState") != "not-found":
+        raise Failure(error)
+
+
+def _is_set_by_inventory(sysctl: str) -> bool:
+    text = undo.read_file_if_exists(SYSCTL_FILE) or b""
+    return f"\n{sysctl} =".encode() in text
 
 
 def _restore_sysctl(name: str, *chains: str) -> None:
@@ -94,6 +104,26 @@ def _unrecorded_files(feature: Feature, *, has_units: bool) -> list[str]:
     return paths if has_units or not feature["units"] else []
 
 
+def _is_taken_over(feature: Feature) -> bool:
+    """Return whether the administrator has configured the feature's packages for another purpose."""
+    path = feature.get("configuration")
+    return bool(path and purge.is_customized(path, feature["packages"]))
+
+
+def _was_purged(feature: Feature) -> bool:
+    """Return whether the feature's packages are gone with their configuration, which must not come back."""
+    path = feature.get("configuration")
+    return bool(path and not os.path.exists(path) and not packages.installed_versions(feature["packages"]))
+
+
+def _is_still_used(feature: Feature, wanted_units: Collection[str]) -> bool:
+    """Return whether a service that stays has the feature's flag, which `component_flags` can set."""
+    if not feature.get("used_with"):
+        return False
+    unit, flag, value = feature["used_with"]
+    return bool(unit in wanted_units and command.read_unit_command(unit).flag(flag) == value)
+
+
 def check_volume_directory(wanted: str) -> None:
     """Fail if node-storage would lose sight of volumes. `wanted` is empty if it is to be removed."""
     current = command.read_unit_command("node-storage").flag("path") if _unit_files("node-storage") else ""
@@ -133,15 +163,31 @@ class _Pruner:
         unit_files += sorted(path for path in recorded if _unit_name(path) and os.path.exists(path))
         units = list(dict.fromkeys(map(_unit_name, unit_files)))
         paths = set(recorded)
+        # Their services keep running with the administrator's files, and lose only our drop-ins.
+        taken_over = [
+            feature
+            for feature in features
+            if set(units) & set(feature["units"]) and feature.get("configuration") in feature.get("files", ())
+            if _is_taken_over(feature)
+        ]
+        for feature in taken_over:
+            paths.discard(feature["configuration"])
+            self._forget_original(feature["configuration"])
         for unit in units:
-            self.do(f"{unit}: stop", _stop, unit)
+            if not any(unit in feature["units"] for feature in taken_over):
+                self.do(f"{unit}: stop", _stop, unit)
         for feature in features:
+            if feature in taken_over:
+                continue
             has_units = bool(set(units) & set(feature["units"]))
             paths.update(_unrecorded_files(feature, has_units=has_units))
+            if has_units and _was_purged(feature):
+                self._forget_original(feature["configuration"])
+                paths.discard(feature["configuration"])
             if has_units:
                 self._clean_up(feature)
             for name in feature.get("sysctls", ()):
-                if name in kernel.original_sysctls():
+                if name in kernel.original_sysctls() and not _is_set_by_inventory(name):
                     self.do(f"{name}: restored", _restore_sysctl, name, *feature.get("chains", ()))
             for link in feature.get("links", ()):
                 if os.path.exists(f"{NET}/{link}"):
@@ -156,6 +202,11 @@ class _Pruner:
         if units and not self.check:
             self._release_units(units)
 
+    def _forget_original(self, path: str) -> None:
+        if not self.check:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(f"{managed_files.ROOT}/originals{path}")
+
     def _clean_up(self, feature: Feature) -> None:
         if feature.get("command"):
             self.do(f"run {' '.join(feature['command'])}", _run, *feature["command"])
@@ -167,7 +218,8 @@ class _Pruner:
         _systemctl("daemon-reload")
         systemd.systemctl("reset-failed", *units)
         for unit in sorted(managed_files.preexisting_running_services() & set(units)):
-            _systemctl("start", "--no-block", unit)
+            if systemd.show(unit).get("LoadState") != "not-found":
+                _systemctl("start", "--no-block", unit)
         for unit in units:
             with contextlib.suppress(OSError):  # It does not exist, or has the administrator's drop-ins.
                 os.rmdir(f"{command.UNITS}/{unit}.service.d")
@@ -182,6 +234,11 @@ class _Pruner:
         names &= set(purge.recorded())
         names -= {name for feature in wanted for name in feature.get("packages", ())}
         # The administrator may have begun to use the package's own service.
+        for feature in unwanted:
+            if names & set(feature.get("packages", ())) and _is_taken_over(feature):
+                names -= set(feature["packages"])
+                if not self.check:
+                    purge.forget(feature["packages"])
         names -= {name for name in names if self._is_running(purge.SERVICES.get(name, ""))}
         self.lines += [f"package {name}: removed" for name in sorted(names)]
         if names and not self.check:
@@ -211,14 +268,20 @@ def _forget_restored_originals() -> None:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Remove whole roles, and unless changes are `held` back, also the parts that services may still use."""
     check_volume_directory(params["volume_directory"])
+    if params.get("only_volumes"):
+        return {"changed": False, "diff": {}}
     features, records, pruner = params["features"], role_records.read(), _Pruner(check)
-    wanted = [item for name, item in features.items() if name in params["wanted"] or not item["removable"]]
+    wanted_units = {unit for name in params["wanted"] for unit in features.get(name, {}).get("units", ())}
+    wanted = [
+        feature
+        for name, feature in features.items()
+        if name in params["wanted"] or not feature["removable"] or _is_still_used(feature, wanted_units)
+    ]
     roles = {feature["role"] for feature in wanted} | {""}
     unwanted = [
         feature
-        for name, feature in features.items()
-        if name not in params["wanted"] and feature["removable"]
-        if feature["role"] not in roles or not params["held"]
+        for feature in features.values()
+        if feature not in wanted and (feature["role"] not in roles or not params["held"])
     ]
     old_roles = sorted(records.keys() - roles)
     kept = {path for feature in wanted for path in feature.get("files", ())}
@@ -229,11 +292,12 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         for role in old_roles:
             role_records.write(role, {})
     if not params["held"]:
+        if not check:
+            _forget_restored_originals()  # before their packages delete the restored files
         pruner.purge_packages(unwanted, wanted)
         for path in role_records.unused_directories(roles):
             pruner.do(f"{path}/: removed", os.rmdir, path)
         if not check:
             role_records.forget_missing_paths()
-            _forget_restored_originals()
     diff = {"prepared": "".join(f"{line}\n" for line in pruner.lines)} if pruner.lines else {}
     return {"changed": bool(pruner.lines), "diff": diff}

@@ -6,11 +6,12 @@ Packages that were already removable are left alone.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
 from collections.abc import Collection
 
-from ansible_collections.kubeforge.machine.plugins.remote import atomic_write
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, managed_files
 
 RECORD = "/var/lib/kubeforge/packages"
 SERVICES = {
@@ -23,6 +24,8 @@ SERVICES = {
     "keepalived": "keepalived",
 }
 """The systemd unit that each package provides."""
+_UCF_DIGESTS = "/var/lib/ucf/hashfile"
+"""The configuration files that ucf manages instead of dpkg, such as BIRD's."""
 _STRICT = (
     "-o",
     "APT::AutoRemove::RecommendsImportant=false",
@@ -51,6 +54,19 @@ def forget(names: Collection[str]) -> None:
 def _run(*command: str) -> str:
     environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive", LC_ALL="C.UTF-8")
     return subprocess.run(command, capture_output=True, text=True, check=False, env=environment).stdout
+
+
+def is_customized(path: str, packages: Collection[str]) -> bool:
+    """Return whether a configuration file exists, and is neither KubeForge's nor as the packages ship it."""
+    if not os.path.isfile(path) or managed_files.find_managed_files([path]):
+        return False
+    with open(path, "rb") as file:
+        digest = hashlib.md5(file.read(), usedforsecurity=False).hexdigest()
+    shipped = _run("dpkg-query", "--show", "--showformat=${Conffiles}\n", *packages)
+    if os.path.exists(_UCF_DIGESTS):
+        with open(_UCF_DIGESTS) as file:
+            shipped += file.read()
+    return not any({path, digest} <= set(line.split()) for line in shipped.splitlines())
 
 
 def autoremovable_packages() -> list[str]:

@@ -208,13 +208,14 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         return _build_reset_result(
             _describe_changes(params, packages, read_service_ownership(services, packages, []))
         )
+    warnings: list[str] = []
     with purge.Marked(packages) as marked_packages:
         owners = read_service_ownership(services, packages, marked_packages.needed)
         changes = _describe_changes(
             params, [name for name in packages if name not in marked_packages.needed], owners
         )
         if changes:
-            _uninstall_kubeforge(params, owners)
+            warnings = _uninstall_kubeforge(params, owners)
             # Before the packages are purged, so that their configuration files go with them.
             managed_files.put_files_back()
             # A repeated run would take the empty directories for a record that a service is still ours.
@@ -223,7 +224,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if changes:
         _restore_machine(params, owners)
         remove_paths([path for path in _paths_to_remove(params, owners) if _holds_identity(path)])
-    return _build_reset_result(changes)
+    return _build_reset_result(changes) | ({"warnings": warnings} if warnings else {})
 
 
 def _with_features(params: dict[str, Any]) -> dict[str, Any]:
@@ -237,7 +238,10 @@ def _with_features(params: dict[str, Any]) -> dict[str, Any]:
             if names := kernel.original_sysctls().keys() & set(feature["sysctls"]):
                 params["sysctls"] = [*params.get("sysctls", ()), *names]
                 params["chains"] += feature.get("chains", ())
-        elif name in params["wanted"] or any(map(managed_files.is_configured, feature["units"])):
+        elif any(map(managed_files.is_configured, feature["units"])) or (
+            # A packaged service that KubeForge has not configured yet may be the administrator's.
+            name in params["wanted"] and not params["services"].keys() & set(feature["units"])
+        ):
             params["units"] = [*reversed(feature["units"]), *params["units"]]
             for key in ("links", "tables", "chains", "paths"):
                 params[key] += feature.get(key, ())
@@ -353,7 +357,8 @@ def _stop_units(units: list[str]) -> None:
         systemd.systemctl("stop", *units, timeout=180)
 
 
-def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
+def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> list[str]:
+    """Return warnings about what stays."""
     units = _units_to_stop(params, owners)
     _stop_units([name for name in units if name not in owners.shared])
     _remove_pods(params, owners)
@@ -366,7 +371,11 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
         succeeds("nft", "delete", "table", *table.split())
     for name in params.get("sysctls", ()):
         kernel.write_sysctl(name, kernel.original_sysctls()[name], optional=False)
-    network_cleanup.remove_chains(params.get("chains", ()))
+    warnings = []
+    try:
+        network_cleanup.remove_chains(params.get("chains", ()))
+    except (Failure, OSError) as error:
+        warnings.append(f"the pod network's rules stay until the next reboot: {error}")
     network_cleanup.remove_pod_routes(params.get("pod_cidrs", ()))
     paths = [path for path in _paths_to_remove(params, owners) if not _holds_identity(path)]
     remove_paths([*paths, *cni_plugins.installed_plugin_paths()])
@@ -375,6 +384,7 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
             if "containerd" not in directory or "containerd" not in owners.foreign:
                 with contextlib.suppress(OSError):  # it holds other files
                     os.rmdir(directory)
+    return warnings
 
 
 def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
