@@ -195,4 +195,6 @@
         wanted: "{{ kubeforge_features }}"
         volume_directory: "{{ node_storage_path if 'node-storage' in kubeforge_features else '' }}"
         held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"
+        # A virtual IP that is given up has to serve until every node has the new address.
+        used_while_held: "{{ [] if kubeforge_api_vip else ['haproxy', 'keepalived'] }}"
       tags: [always, wait]

@@ -222,7 +222,8 @@ def test_pipeline_stages_are_in_dependency_order() -> None:
 def test_legacy_stage_names_resolve_to_same_pipeline_stages() -> None:
     released = ["read", "provision", "preflight", "webhooks", "leave", "pki", "bundle", "etcd", "upgrade"]
     released += ["converge", "images", "addons", "packages", "network", "verify", "retire", "extensions"]
-    assert [pipeline.stages_up_to(name)[-1] for name in released] == list(pipeline.STAGES)
+    stages = [stage for stage in pipeline.STAGES if stage.name != "encryption"]
+    assert [pipeline.stages_up_to(name)[-1] for name in released] == stages
     assert pipeline.stages_up_to("addons")[-1].run is installation.apply_builtin_objects
     assert pipeline.ALIASES.keys().isdisjoint(stage.name for stage in pipeline.STAGES)
 

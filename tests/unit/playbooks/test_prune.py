@@ -65,9 +65,9 @@ class Machine:
         params = {"files": entries, "directories": [], "absent": [], "tidy": [], "owner": [role, task]}
         return files.run(params | {"rollout": {"step": step} if step else None}, check)
 
-    def prune(self, *wanted, held=False, check=False, volumes=""):
+    def prune(self, *wanted, held=False, check=False, volumes="", **options):
         params = {"features": self.features, "wanted": wanted, "held": held, "volume_directory": volumes}
-        return prune.run(params, check)
+        return prune.run(params | options, check)
 
     def files(self):
         paths = (path.relative_to(self.root) for path in self.root.rglob("*") if path.is_file())
@@ -263,3 +263,10 @@ COMMIT
         "-X cali-INPUT",
         "COMMIT",
     ]
+
+
+def test_old_api_address_serves_until_the_rollout_has_moved_its_clients(machine):
+    machine.apply("haproxy", "etc/haproxy.cfg", "systemd/system/haproxy.service.d/kubeforge.conf")
+    assert not machine.prune(held=True, used_while_held=["haproxy"])["changed"]
+    machine.prune(used_while_held=["haproxy"])
+    assert machine.files() == set()

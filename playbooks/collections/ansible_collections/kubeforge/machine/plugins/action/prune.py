@@ -16,6 +16,7 @@ class ActionModule(RemoteAction):
         "wanted": {"type": "list", "elements": "str", "required": True},
         "volume_directory": {"type": "str", "default": ""},
         "held": {"type": "bool", "default": False},
+        "used_while_held": {"type": "list", "elements": "str", "default": []},
         "only_volumes": {"type": "bool", "default": False},
     }
 

@@ -29,6 +29,11 @@ options:
     description: Whether a rollout holds back changes, so that services may still use their previous features.
     type: bool
     default: false
+  used_while_held:
+    description: The features that stay while O(held) is true, because other machines may still use them.
+    type: list
+    elements: str
+    default: []
   only_volumes:
     description: Only check C(volume_directory), and remove nothing.
     type: bool

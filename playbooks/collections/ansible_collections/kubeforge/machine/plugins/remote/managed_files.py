@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import glob
 import os
 import shutil
@@ -102,6 +103,8 @@ def disable_unit(name: str, root: str = ROOT) -> None:
     if name not in _read_service_names(f"{root}/enabled-services"):
         for link in glob.glob(f"{systemd.LINKS}/{name if '.' in name else f'{name}.service'}"):
             os.unlink(link)
+            with contextlib.suppress(OSError):  # Other units have links there.
+                os.rmdir(os.path.dirname(link))
 
 
 # Names from earlier releases.

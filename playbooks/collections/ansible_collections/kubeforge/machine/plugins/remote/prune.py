@@ -71,7 +71,7 @@ def _restore_sysctl(name: str, *chains: str) -> None:
 def _remove_user(name: str) -> None:
     _run("userdel", name)
     if users.group_exists(GROUP) and not users.list_group_members(GROUP):
-        _run("groupdel", GROUP)
+        reset.succeeds("groupdel", GROUP)  # It refuses if this is some user's primary group.
 
 
 def _unit_files(unit: str) -> list[str]:
@@ -271,11 +271,12 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if params.get("only_volumes"):
         return {"changed": False, "diff": {}}
     features, records, pruner = params["features"], role_records.read(), _Pruner(check)
-    wanted_units = {unit for name in params["wanted"] for unit in features.get(name, {}).get("units", ())}
+    names = [*params["wanted"], *(params.get("used_while_held", ()) if params["held"] else ())]
+    wanted_units = {unit for name in names for unit in features.get(name, {}).get("units", ())}
     wanted = [
         feature
         for name, feature in features.items()
-        if name in params["wanted"] or not feature["removable"] or _is_still_used(feature, wanted_units)
+        if name in names or not feature["removable"] or _is_still_used(feature, wanted_units)
     ]
     roles = {feature["role"] for feature in wanted} | {""}
     unwanted = [
