@@ -34,3 +34,7 @@ apt-get install -y -qq --no-install-recommends --no-remove "${missing[@]}" >/dev
   echo "could not install ${missing[*]} without removing what is here; install them by hand" >&2
   exit 1
 }
+# A new sshd must not open this computer to logins after its next boot.
+if [[ " ${missing[*]} " == *" openssh-server "* ]]; then
+  rm -f /etc/systemd/system/*.wants/ssh.{service,socket}
+fi
