@@ -40,6 +40,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `command` runs once its units have stopped. `packages` bring services, and are purged if KubeForge
     installed them and no path matches `packages_in_use`. `chains` has prefixes of iptables chains and IP
     sets, and `tables` has nftables tables. `sysctls` are turned on by the feature's programs.
+    `readers` are the system's units that get a SIGHUP once `files` are gone.
 
     If the administrator has written the packages' `configuration` file, they and their service stay.
     `used_with` is a unit, a flag and a value: nothing is removed while the installed unit has that flag.
@@ -57,6 +58,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     tables: tuple[str, ...] = ()
     chains: tuple[str, ...] = ()
     sysctls: tuple[str, ...] = ()
+    readers: tuple[str, ...] = ()
 
 
 class Feature(msgspec.Struct, frozen=True, kw_only=True):

@@ -115,7 +115,8 @@ TUNNELS = (
                 "/etc/modules-load.d/kubeforge-cni.conf",
                 "/etc/systemd/networkd.conf.d/kubeforge-cni.conf",
                 "/etc/kubeforge/network-plugin",
-            )
+            ),
+            readers=("NetworkManager",),
         ),
     ),
     *(_plugin_feature(name, plugin) for name, plugin in network_plugins.PLUGINS.items()),

@@ -210,7 +210,7 @@ _NODES = (
     Feature(
         name="graceful-shutdown",
         runs=_may_delay_shutdown,
-        cleanup=Cleanup(files=("/etc/systemd/logind.conf.d/zz-kubelet.conf",)),
+        cleanup=Cleanup(files=("/etc/systemd/logind.conf.d/zz-kubelet.conf",), readers=("systemd-logind",)),
     ),
     Feature(
         name="renewal", runs=_is_node, role="renewal", other_units=("kubeforge-renewal",), removable=False

@@ -195,6 +195,10 @@ class _Pruner:
         for path in sorted(paths - set(kept) - set(unit_files)):
             self.remove_file(path)
         for feature in features:
+            for unit in feature.get("readers", ()) if paths & set(feature.get("files", ())) else ():
+                if not self.check:  # It fails if the unit does not run.
+                    systemd.systemctl("kill", "--signal=HUP", "--kill-who=main", unit)
+        for feature in features:
             if set(units) & set(feature["units"]) and (user := _created_user(feature.get("user", ""))):
                 self.do(f"user {user.pw_name}: removed", _remove_user, user.pw_name)
         for path in unit_files:
