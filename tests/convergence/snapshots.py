@@ -49,6 +49,7 @@ _GENERATED = (
     (r"(kube-apiserver-serving:|node-storage\.kubeforge\.io/)[0-9a-f]{24,}", r"\1<hash>"),
     (r'^\{"[a-z0-9]{6}": \[', '{"<token ID>": ['),
     (r"(--dport |\*:)3\d{4}\b", r"\1<node port>"),
+    (r"\b10\.94\.0\.1[01]\d\b", "<load balancer address>"),
     (r"/local-\d+$", "/local-<router ID>"),
     # Running pods keep their MTU, and so does their bridge.
     (r"\bcni0 mtu \d+", "cni0"),

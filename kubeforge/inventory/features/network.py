@@ -116,7 +116,6 @@ TUNNELS = (
                 "/etc/systemd/networkd.conf.d/kubeforge-cni.conf",
                 "/etc/kubeforge/network-plugin",
             ),
-            readers=("NetworkManager",),
         ),
     ),
     *(_plugin_feature(name, plugin) for name, plugin in network_plugins.PLUGINS.items()),
@@ -140,6 +139,12 @@ TUNNELS = (
     ),
 )
 SERVICES = (
+    Feature(
+        name="ipv6-forwarding",
+        runs=lambda inventory, machine: machine.is_node and 6 in inventory.settings.pod_cidr.ip_versions,
+        removable=False,
+        cleanup=Cleanup(sysctls=("net.ipv6.conf.all.forwarding",)),
+    ),
     Feature(
         name="kube-proxy",
         runs=lambda inventory, machine: machine.is_node and inventory.settings.kube_proxy,

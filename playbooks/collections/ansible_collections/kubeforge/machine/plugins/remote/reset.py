@@ -233,7 +233,7 @@ def _with_features(params: dict[str, Any]) -> dict[str, Any]:
     for name, feature in params.get("features", {}).items():
         # `_restore_machine` deletes only users that KubeForge created.
         params["users"] += filter(None, [feature.get("user")])
-        if feature.get("sysctls"):
+        if feature.get("sysctls") and feature.get("chains"):
             # Its chains make its sysctls safe, so they stay unless those can be restored.
             if names := kernel.original_sysctls().keys() & set(feature["sysctls"]):
                 params["sysctls"] = [*params.get("sysctls", ()), *names]
