@@ -170,7 +170,9 @@ class Stack:
         self._expected = expected or state_checks.Expectation()
 
     def _has_local_state(self) -> bool:
-        return any((self.directory / "backend").glob(".pulumi/stacks/*/*.json"))
+        # The user's PULUMI_DIY_BACKEND_GZIP or PULUMI_DIY_BACKEND_ZSTD makes the engine compress it.
+        files = (self.directory / "backend").glob(".pulumi/stacks/*/*")
+        return any(file.name.endswith((".json", ".json.gz", ".json.zst")) for file in files)
 
     def _check_state(self, exported_state: automation.Deployment) -> None:
         state_checks.check(self._expected, exported_state.deployment or {}, self._backend_url, self.directory)

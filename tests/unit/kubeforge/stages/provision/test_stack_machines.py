@@ -157,3 +157,20 @@ def test_hashed_host_keys_of_remaining_machines_are_kept(tmp_path, stack):
     file.write_text(unrelated + kept_line + dropped_line)
     stack_provider(tmp_path, "gcp", 1, 1).delete_machines(ignore_progress)
     assert file.read_text() == unrelated + kept_line
+
+
+@pytest.mark.parametrize(
+    ("file", "is_found"),
+    [("prod.json.gz", True), ("prod.json.zst", True), ("prod.json.bak", False)],
+)
+def test_state_that_pulumi_has_compressed_is_found(tmp_path, monkeypatch, file, is_found):
+    def find_engine():
+        raise LookupError("the engine would start")
+
+    monkeypatch.setattr(automation, "find_engine", find_engine)
+    (tmp_path / "backend/.pulumi/stacks/kubeforge").mkdir(parents=True)
+    (tmp_path / "backend/.pulumi/stacks/kubeforge" / file).touch()
+    expected = automation.state_checks.Expectation(has_machines=True)
+    stack = automation.Stack("prod", tmp_path, backend="", configuration={}, program=dict, expected=expected)
+    with pytest.raises(LookupError if is_found else automation.interface.ProvisionError):
+        stack.destroy(lambda *_: None)
