@@ -113,6 +113,7 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
     reader.locator.are_machines_created = settings.provider in ("local", "libvirt")
     if not reader.locator.are_machines_created:
         reader.locator.defaults = ansible_config.read()
+        reader.locator.state = states.ClusterState.for_inventory(path, settings.name)
     counts = {pool.name: pool.count for pool in pool_sizes.provider_pools(settings)}
     if clouds.is_cloud_provider(settings):
         inventory = _cloud_inventory(reader, path, settings, raw, resolve_host)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from kubeforge.inventory import ansible_config, machine_addresses, model, ssh_config, this_computer
+from kubeforge import errors
+from kubeforge.inventory import ansible_config, machine_addresses, members, model, ssh_config, this_computer
 from kubeforge.state import local as states
 
 CREATED_MACHINES_NEED_SSH = "machines that KubeForge creates are reached with ssh; remove this variable"
@@ -26,6 +28,8 @@ class Locator:
         """The settings of ansible.cfg. A file that is only converted takes nothing from this computer."""
         self.are_machines_created = False
         """Whether a provider creates the listed hosts, with KubeForge's own user and key."""
+        self.state: states.ClusterState | None = None
+        """The cluster's state, which has the address that a local machine was installed with."""
 
     def locate(
         self, name: str, variables: dict[str, Any], host_keys: tuple[str, ...], resolve: Resolve
@@ -38,7 +42,7 @@ class Locator:
             return machine_addresses.choose_addresses(self._report, name, variables, host_keys, resolve)
         if machine.is_admin_host:
             return self._locate_admin_host(name, variables, host_keys, resolve)
-        hostname = ssh_config.resolve_alias(name, variables)
+        hostname = ssh_config.resolve_alias(name, variables, resolve)
         addresses = machine_addresses.choose_addresses(
             self._report, name, variables, host_keys, lambda alias: resolve(hostname)
         )
@@ -63,16 +67,37 @@ class Locator:
             return "", ""
         variables["ansible_user"] = this_computer.user()
         if this_computer.is_loopback(str(variables.get("ansible_host") or "localhost")):
-            variables["ansible_host"] = own_addresses[0]
+            variables["ansible_host"] = _installed_address(self.state, name) or own_addresses[0]
         addresses = machine_addresses.choose_addresses(self._report, name, variables, host_keys, resolve)
         if addresses[0] and addresses[0] not in own_addresses:
             # A copy of the inventory must not install or reset another administrator's computer.
-            self._report(
-                keys,
-                f"{name} is local, but this computer does not have its address {addresses[0]}; run "
-                f"KubeForge on {name}, or remove this variable to connect with ssh",
-            )
+            self._report(keys, _describe_other_computer(name, addresses[0]))
         return addresses
+
+
+def _installed_address(state: states.ClusterState | None, name: str) -> str:
+    with contextlib.suppress(errors.StateError, OSError):  # `state pull` must be able to repair the record.
+        if state and (member := members.read(state).get(name)):
+            return member.address
+    return ""
+
+
+def _describe_other_computer(name: str, address: str) -> str:
+    return (
+        f"{name} is local, but this computer does not have its address {address}; run KubeForge on {name}, "
+        "remove ansible_connection to connect with ssh, or set ansible_host if the address has changed"
+    )
+
+
+def reject_other_computer(inventory: model.Inventory, state: states.ClusterState) -> None:
+    """Check the local machine against a state that was fetched after the inventory was loaded.
+
+    Raises: errors.ConfigError.
+    """
+    for machine in inventory.machines:
+        address = _installed_address(state, machine.name) if machine.is_admin_host else ""
+        if address and address not in this_computer.addresses():
+            raise errors.ConfigError([_describe_other_computer(machine.name, address)])
 
 
 def endangered_files(inventory: model.Inventory, sources: model.Sources) -> Iterator[tuple[str, str]]:

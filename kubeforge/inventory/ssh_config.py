@@ -11,7 +11,7 @@ import pwd
 import re
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -93,13 +93,15 @@ def configured_user(machine: model.Machine) -> str:
         return query([*command, "-F", wrapper.name], machine.ssh_host).get("user", user)
 
 
-def resolve_alias(name: str, variables: dict[str, Any]) -> str:
+def resolve_alias(name: str, variables: dict[str, Any], resolve: Callable[[str], str]) -> str:
     """Return the host name that ssh connects to for the inventory's host `name`.
 
     If ssh has settings for `name` and `variables` has no ansible_host, this sets it, so that they apply.
     """
     machine = model.Machine(name=name, address=name, groups=(), variables=variables)
     if not variables.get("ansible_host") and _has_own_settings(machine):
+        if variables.get("kubeforge_address") and not _can_reach_by_name(machine, resolve):
+            return name
         variables["ansible_host"] = name
     host = machine.ssh_host
     if _is_address(host) or not may_set(machine, "hostname"):
@@ -129,6 +131,19 @@ def _has_own_settings(machine: model.Machine) -> bool:
         return True
     ignored = ("host", "hostname", "controlpath", "userknownhostsfile")  # These may contain the name.
     return any(own.get(key) != general.get(key) for key in own.keys() - ignored)
+
+
+def _can_reach_by_name(machine: model.Machine, resolve: Callable[[str], str]) -> bool:
+    """Return whether ssh or its proxy may find the name. A pattern can match one that resolves nowhere."""
+    settings = query(connection.ssh_command(machine), machine.name)
+    has_host_name = settings.get("hostname", machine.name).lower() != machine.name.lower()
+    if has_host_name or "proxyjump" in settings or "proxycommand" in settings:
+        return True
+    try:
+        resolve(machine.name)
+    except (OSError, UnicodeError):
+        return False
+    return True
 
 
 def _is_address(host: str) -> bool:

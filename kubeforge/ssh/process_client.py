@@ -37,6 +37,7 @@ class _LocalCommand:
     def __init__(self, command: str, files: Sequence[int]) -> None:
         # The user's virtual environment, proxy and locale must not reach the machine's programs.
         environment = {"PATH": _LOGIN_PATH, "HOME": str(Path.home()), "LANG": "C.UTF-8"}
+        environment["SHLVL"] = "1"  # A top-level bash reads ~/.bashrc if its input is a socket.
         self._process = processes.start(
             ["/bin/sh", "-c", command],
             stdin=files[0],

@@ -6,7 +6,7 @@ import datetime
 from collections.abc import Sequence
 
 from control_plane.lib.tls import certificate_files
-from kubeforge.inventory import example_addresses, model
+from kubeforge.inventory import example_addresses, locator, model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
@@ -63,6 +63,8 @@ def update_local_state(
     was_fetched = bool(connections) and exchange.pull_state_if_newer(
         state, inventory.settings.name, connections, force=force
     )
+    if was_fetched:
+        locator.reject_other_computer(inventory, state)
     if was_fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
         pki.issue_admin_kubeconfigs(inventory, state, now)
         converge.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})

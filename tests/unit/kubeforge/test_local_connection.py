@@ -1,5 +1,6 @@
 """`ansible_connection: local` names this computer, and never stands in for another machine."""
 
+import datetime
 import types
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from kubeforge.operations.upgrade import os_updates
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
+from kubeforge.state.remote import lock
+from kubeforge.state.remote import stage as remote
 
 LOCAL = "[control_plane]\ncp1 ansible_connection=local"
 WORKER = "\n[workers]\nw1 ansible_host=10.95.0.21"
@@ -152,3 +155,41 @@ def test_package_updates_reboot_every_machine_except_this_computer(tmp_path, mon
     os_updates.run(inventory, states.ClusterState(tmp_path), lambda *message: messages.append(message))
     assert rebooted == ["w1"]
     assert [name for name, text in messages if "reboot it yourself" in text] == ["cp1"]
+
+
+def record(inventory):
+    state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
+    members.record_members(state, inventory)
+    return state
+
+
+def test_local_machine_without_an_address_keeps_the_one_that_it_was_installed_with(monkeypatch):
+    record(read(LOCAL))
+    monkeypatch.setattr(this_computer, "addresses", lambda: ["10.8.0.2", "10.95.0.11"])
+    assert read(LOCAL).machines[0].address == "10.95.0.11"
+
+
+def test_copy_of_the_state_does_not_make_another_computer_the_local_machine(monkeypatch):
+    record(read(LOCAL))
+    monkeypatch.setattr(this_computer, "addresses", lambda: ["10.95.0.50"])
+    with pytest.raises(errors.ConfigError, match=r"does not have its address 10\.95\.0\.11"):
+        read(LOCAL)
+    assert read(f"{LOCAL} ansible_host=10.95.0.50").machines[0].address == "10.95.0.50"
+
+
+def test_fetched_state_reveals_that_another_computer_is_the_local_machine(monkeypatch):
+    original = read(LOCAL)
+    monkeypatch.setattr(this_computer, "addresses", lambda: ["10.95.0.50"])
+    copy = read(LOCAL)
+    state = states.ClusterState.for_inventory(copy.path, copy.settings.name)
+    monkeypatch.setattr(remote.exchange, "pull_state_if_newer", lambda *_, **__: bool(record(original)))
+    with pytest.raises(errors.ConfigError, match=r"does not have its address 10\.95\.0\.11"):
+        remote.update_local_state(copy, state, ["cp2"], datetime.datetime.now(datetime.UTC))
+
+
+def test_local_bash_does_not_read_bashrc(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".bashrc").write_text("echo Welcome\n")
+    machine = model.Machine(name="cp1", address="", groups=(), variables={"ansible_connection": "local"})
+    with ssh.connect(machine, tmp_path / "known_hosts") as client:
+        assert ssh.run(client, lock.command(str(tmp_path / "lock")), "me\n").stdout == "held\n"
