@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import configparser
 import os
+import re
+import shlex
 import stat
 from pathlib import Path
 from typing import Any
@@ -37,6 +39,11 @@ _IGNORED = (
     ("ssh_connection", "pkcs11_provider", "", "set PKCS11Provider in ~/.ssh/config"),
 )
 """The section, key, values that need no warning, and advice of each setting that has no effect."""
+_OWN_OPTIONS = re.compile(
+    r"-o\s*(StrictHostKeyChecking|UserKnownHostsFile|ConnectionAttempts|Control(Master|Path|Persist))\b",
+    re.IGNORECASE,
+)
+"""KubeForge decides these. kubespray's ansible.cfg, for example, tries a dead machine 100 times."""
 
 
 class ConnectionDefaults(msgspec.Struct, frozen=True):
@@ -84,11 +91,23 @@ def read() -> ConnectionDefaults:
                 value = str(file.absolute().parent / os.path.expanduser(os.path.expandvars(value)))
             variables[name] = value
     variables |= {name: os.environ[source] for name, _, _, source in _SETTINGS if os.environ.get(source)}
+    for name in [name for name in variables if name.endswith("_args")]:
+        variables[name] = _without_own_options(variables[name])
     for section, key, harmless_values, advice in _IGNORED:
         value = os.environ.get(f"ANSIBLE_{key.upper()}") or _unquote(config.get(section, key, fallback=""))
         if value and value.lower() not in harmless_values.split():
             ignored[f"{key} in Ansible's configuration"] = advice
     return ConnectionDefaults(variables, ignored)
+
+
+def _without_own_options(text: str) -> str:
+    try:
+        words = iter(shlex.split(text))
+    except ValueError:
+        return text  # The inventory's validation reports unbalanced quotes.
+    options = [[word, next(words, "")] if word == "-o" else [word] for word in words]
+    kept = [option for option in options if not _OWN_OPTIONS.match("".join(option))]
+    return shlex.join(word for option in kept for word in option)
 
 
 def _unquote(value: str) -> str:

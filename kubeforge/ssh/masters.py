@@ -195,6 +195,7 @@ def _describe_login(machine: model.Machine, known_hosts: Path) -> _Login:
     password = str(machine.variables.get("ansible_password") or "")
     options = [*ssh_options.known_hosts_args(known_hosts), *ssh_options.NON_INTERACTIVE_ARGS]
     settings = ["StrictHostKeyChecking=accept-new", "HashKnownHosts=no", "NumberOfPasswordPrompts=1"]
+    settings += ["NoHostAuthenticationForLocalhost=no", "ConnectionAttempts=1"]
     settings += ["LogLevel=INFO", "BatchMode=no"]  # Errors are explained from ssh's messages and prompts.
     if not password:
         # ssh would send an empty password, which counts as a failed attempt.

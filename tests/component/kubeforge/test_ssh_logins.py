@@ -172,7 +172,9 @@ def test_failed_login_names_its_cause(server, tmp_path, extra, expected):
 def test_changed_host_key_is_rejected_whatever_the_user_configures(server, tmp_path, kind):
     server.start()
     machine = server.machine()
-    machine.variables["ansible_ssh_args"] = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null"
+    machine.variables["ansible_ssh_args"] = (
+        "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o NoHostAuthenticationForLocalhost=yes"
+    )
     assert echo(server, machine) == "hello"
     assert server.known_hosts.read_text().startswith(f"[127.0.0.1]:{server.port} ssh-ed25519 ")
     assert server.known_hosts.stat().st_mode & 0o777 == 0o600
@@ -194,6 +196,11 @@ def test_connection_is_reused_until_the_machine_stops(server):
     assert f"cannot be reached by SSH at 127.0.0.1:{server.port}: Connection refused" in failure(
         server, machine
     )
+
+
+def test_stopped_machine_is_tried_once_whatever_the_user_configures(server):
+    machine = server.machine(f"{server.host_block()}ConnectionAttempts 100")
+    assert "Connection refused" in failure(server, machine)
 
 
 def test_lost_connection_is_not_reported_as_a_failed_command(server):

@@ -114,3 +114,24 @@ def test_removed_machine_keeps_its_own_host_key_alias(read):
 def test_unbalanced_quotes_in_ssh_arguments_are_an_inventory_error(read):
     with pytest.raises(errors.ConfigError, match="no closing quotation"):
         read("cp1", ansible='[ssh_connection]\nssh_common_args = -o "ProxyCommand=x\n')
+
+
+def test_name_that_only_the_inventory_knows_is_reached_at_its_address(read, tmp_path):
+    def unknown(name):
+        raise OSError(name)
+
+    read("cp1 kubeforge_address=192.0.2.9", ssh="Host cp*\nForwardAgent yes\n")
+    assert load.load(tmp_path / "hosts", resolve=unknown).machines[0].ssh_host == "192.0.2.9"
+    read("cp1 kubeforge_address=192.0.2.9", ssh="Host cp*\nProxyJump gate\n")
+    assert load.load(tmp_path / "hosts", resolve=unknown).machines[0].ssh_host == "cp1"
+
+
+@pytest.mark.parametrize("key", ["ssh_args", "ssh_common_args"])
+def test_ansible_cfg_does_not_decide_host_keys_retries_or_shared_connections(read, key):
+    proxy = "ProxyCommand=ssh -o StrictHostKeyChecking=no -W %h:%p gate"
+    arguments = (
+        f"-C -o ControlPath=/tmp/%h -oConnectionAttempts=100 -o '{proxy}' -o 'StrictHostKeyChecking no' "
+        "-o userknownhostsfile=/dev/null"
+    )
+    (machine,) = read("cp1", ansible=f"[ssh_connection]\n{key} = {arguments}\n").machines
+    assert connection.ssh_arguments(machine)[:-2] == ["-C", "-o", proxy]
