@@ -100,11 +100,8 @@ def score_node_resources_fit(view: View, info: PodInfo, feasible: Mask) -> Ints 
         total += resource_score if weight == 1 else resource_score * weight
         weights += has_capacity if weight == 1 else has_capacity * weight
     weighted_mean = total / np.maximum(weights, 1)
-    return (
-        np.floor(weighted_mean + 0.5).astype(np.int64)
-        if ratio is not None
-        else weighted_mean.astype(np.int64)
-    )
+    scores: Ints = (np.floor(weighted_mean + 0.5) if ratio is not None else weighted_mean).astype(np.int64)
+    return scores
 
 
 def score_balanced_allocation(view: View, info: PodInfo, feasible: Mask) -> Ints | int:
@@ -144,4 +141,5 @@ def _balance_score(usages: Sequence[tuple[Ints, Ints]]) -> Ints | int:
             for fraction, is_included in zip(fractions, has_capacity, strict=True)
         )
         deviation = np.sqrt(squares / resource_count)
-    return ((1 - deviation) * MAX_SCORE).astype(np.int64)
+    scores: Ints = ((1 - deviation) * MAX_SCORE).astype(np.int64)
+    return scores
