@@ -51,7 +51,7 @@ DATA = (
         "/run/netns",
     ),
     *("/etc/kubeforge/state", "/run/gateway-haproxy", "/run/*-memory-guard"),
-    *("/var/lib/kubelet/device-plugins",),
+    *("/var/lib/kubelet/device-plugins", "/run/kube-network-keepalived"),
 )
 COMMANDS = {
     "enabled units": "ls /etc/systemd/system/*.wants | grep '[a-z]$'",
