@@ -14,25 +14,29 @@ from collections.abc import Sequence
 #: Directives that describe what HAProxy does anyway, or tune NGINX's internals, by the pattern for their
 #: arguments.
 _BUILT_IN_NAMES = {
-    "on|off": """chunked_transfer_encoding log_not_found log_subrequest rewrite_log proxy_buffering
+    re.compile(
+        "on|off"
+    ): """chunked_transfer_encoding log_not_found log_subrequest rewrite_log proxy_buffering
         proxy_request_buffering sendfile tcp_nodelay tcp_nopush proxy_socket_keepalive grpc_socket_keepalive
         proxy_ssl_session_reuse reset_timedout_connection absolute_redirect port_in_redirect
         server_name_in_redirect uninitialized_variable_warn http2_push_preload etag""",
-    "off": """proxy_cache proxy_intercept_errors proxy_redirect server_tokens proxy_ssl_verify grpc_ssl_verify
+    re.compile(
+        "off"
+    ): """proxy_cache proxy_intercept_errors proxy_redirect server_tokens proxy_ssl_verify grpc_ssl_verify
         proxy_ssl_server_name gzip brotli gunzip autoindex proxy_store proxy_cookie_domain proxy_cookie_path
         proxy_ignore_client_abort modsecurity""",
-    "on": "proxy_pass_request_body proxy_pass_request_headers underscores_in_headers",
-    r"[\w ]+": """client_body_buffer_size client_body_timeout client_header_timeout keepalive_timeout
+    re.compile("on"): "proxy_pass_request_body proxy_pass_request_headers underscores_in_headers",
+    re.compile(
+        r"[\w ]+"
+    ): """client_body_buffer_size client_body_timeout client_header_timeout keepalive_timeout
         keepalive_requests keepalive_time proxy_buffers proxy_busy_buffers_size proxy_max_temp_file_size
         proxy_temp_file_write_size proxy_headers_hash_bucket_size proxy_headers_hash_max_size send_timeout
         grpc_buffer_size output_buffers lingering_close lingering_time lingering_timeout
         http2_max_field_size http2_max_header_size http2_max_concurrent_streams http2_chunk_size""",
-    ".+": "proxy_cache_bypass proxy_no_cache proxy_pass_header grpc_pass_header",
-    r"1\.1": "proxy_http_version",
+    re.compile(".+"): "proxy_cache_bypass proxy_no_cache proxy_pass_header grpc_pass_header",
+    re.compile(r"1\.1"): "proxy_http_version",
 }
-_BUILT_IN = {
-    name: re.compile(pattern) for pattern, names in _BUILT_IN_NAMES.items() for name in names.split()
-}
+_BUILT_IN = {name: pattern for pattern, names in _BUILT_IN_NAMES.items() for name in names.split()}
 _BUILT_IN["ssl_protocols"] = re.compile(r"(?=.*TLSv1\.2)(?=.*TLSv1\.3)[\w. ]+")
 
 #: Directives with an effect that the gateway does not have: compression, caching, changes to bodies and
