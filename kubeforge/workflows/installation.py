@@ -222,10 +222,11 @@ def start_encrypting(context: Context, outcome: Outcome) -> Outcome:
 
 def run_verify(context: Context, outcome: Outcome) -> Outcome:
     """Verify that the cluster works."""
-    return update_outcome(
-        outcome,
-        verify=verify.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit),
-    )
+    result = verify.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit)
+    if outcome.inventory.settings.network.plugin == "flannel" and outcome.extensions.changes:
+        # Only now has flannel stopped using the links of its previous mode.
+        _roll_out_roles(context, outcome)
+    return update_outcome(outcome, verify=result)
 
 
 def retire_machines(context: Context, outcome: Outcome) -> Outcome:

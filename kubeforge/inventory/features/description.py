@@ -44,6 +44,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     If the administrator has written the packages' `configuration` file, they and their service stay.
     `used_with` is a unit, a flag and a value: nothing is removed while the installed unit has that flag.
+    `unused_links` belong to an add-on, and are removed only once they have no routes to other machines.
     """
 
     files: tuple[str, ...] = ()
@@ -55,6 +56,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     configuration: str = ""
     used_with: tuple[str, ...] = ()
     links: tuple[str, ...] = ()
+    unused_links: tuple[str, ...] = ()
     tables: tuple[str, ...] = ()
     chains: tuple[str, ...] = ()
     sysctls: tuple[str, ...] = ()

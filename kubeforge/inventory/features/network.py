@@ -118,6 +118,16 @@ TUNNELS = (
             ),
         ),
     ),
+    Feature(
+        name="flannel-vxlan",
+        # Unless flannel is the inventory's plugin, its links are not KubeForge's to remove.
+        runs=lambda inventory, machine: (
+            not machine.is_node
+            or inventory.settings.network.plugin != "flannel"
+            or inventory.settings.network.mode == "vxlan"
+        ),
+        cleanup=Cleanup(unused_links=("flannel.1", "flannel-v6.1")),
+    ),
     *(_plugin_feature(name, plugin) for name, plugin in network_plugins.PLUGINS.items()),
     Feature(
         name="wireguard",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import hashlib
 import json
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -45,7 +46,28 @@ def apply_network_settings(
             f"its manifests have no {target} in which to set pod_cidr; use the plugin's own "
             "manifest, or set network.plugin: none and configure it yourself"
         )
+    if name == "flannel":
+        _restart_flannel_on_change(configured_objects)
     return configured_objects
+
+
+def _restart_flannel_on_change(objects: Sequence[Object]) -> None:
+    """Put a digest of its configuration into the pod template, because flannel reads it only at startup."""
+    text = "".join(str(obj["data"]["net-conf.json"]) for obj in objects if _is_flannel_config(obj))
+    for obj in objects:
+        template = (obj.get("spec") or {}).get("template") if obj.get("kind") == "DaemonSet" else None
+        if isinstance(template, dict):
+            metadata = template["metadata"] = template.get("metadata") or {}
+            digest = {"kubeforge.io/net-conf-sha256": hashlib.sha256(text.encode()).hexdigest()}
+            metadata["annotations"] = (metadata.get("annotations") or {}) | digest
+
+
+def _is_flannel_config(obj: Object) -> bool:
+    return (
+        obj.get("kind") == "ConfigMap"
+        and isinstance(obj.get("data"), dict)
+        and "net-conf.json" in obj["data"]
+    )
 
 
 def overridden_values(name: str, objects: Sequence[Object], settings: schema.ClusterSettings) -> list[str]:
@@ -86,9 +108,9 @@ def _network_values(obj: Object) -> Iterator[tuple[str, str]]:
 
 
 def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
-    data = obj.get("data")
-    if obj.get("kind") != "ConfigMap" or not isinstance(data, dict) or "net-conf.json" not in data:
+    if not _is_flannel_config(obj):
         return False
+    data = obj["data"]
     try:
         network = msgspec.json.decode(data["net-conf.json"], type=dict[str, Any])
     except msgspec.DecodeError as error:

@@ -268,3 +268,15 @@ def test_edited_manifest_values_that_the_settings_replace_are_reported(
     warnings = cni_manifests.overridden_values(plugin, manifests, settings(plugin, network={"mode": mode}))
     assert [warning.split()[0] for warning in warnings] == keys
     assert "secret" not in "".join(warnings)
+
+
+def test_flannel_is_restarted_when_its_configuration_changes() -> None:
+    def pod_template(mode: str) -> object:
+        settings = schema.ClusterSettings(network=NetworkSettings(plugin="flannel", mode=mode))
+        objects = [
+            {"kind": "ConfigMap", "data": {"net-conf.json": "{}"}},
+            {"kind": "DaemonSet", "spec": {"template": {"spec": {}}}},
+        ]
+        return cni_manifests.apply_network_settings("flannel", objects, settings)[1]["spec"]["template"]
+
+    assert pod_template("routes") == pod_template("routes") != pod_template("vxlan")

@@ -74,6 +74,16 @@ def _remove_user(name: str) -> None:
         reset.succeeds("groupdel", GROUP)  # It refuses if this is some user's primary group.
 
 
+def _has_no_routes(link: str) -> bool:
+    return os.path.exists(f"{NET}/{link}") and not any(
+        b" via "
+        in subprocess.run(
+            ["ip", family, "route", "show", "dev", link], capture_output=True, check=False
+        ).stdout
+        for family in ("-4", "-6")
+    )
+
+
 def _unit_files(unit: str) -> list[str]:
     """Return our unit file, or our drop-in for a packaged unit."""
     path = f"{command.UNITS}/{unit if '.' in unit else f'{unit}.service'}"
@@ -189,7 +199,7 @@ class _Pruner:
             for name in feature.get("sysctls", ()):
                 if name in kernel.original_sysctls() and not _is_set_by_inventory(name):
                     self.do(f"{name}: restored", _restore_sysctl, name, *feature.get("chains", ()))
-            for link in feature.get("links", ()):
+            for link in (*feature.get("links", ()), *filter(_has_no_routes, feature.get("unused_links", ()))):
                 if os.path.exists(f"{NET}/{link}"):
                     self.do(f"interface {link}: removed", _run, "ip", "link", "delete", link)
         for path in sorted(paths - set(kept) - set(unit_files)):
