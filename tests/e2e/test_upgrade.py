@@ -30,10 +30,9 @@ from tests.e2e.cluster import (
     web_deployment,
     workload,
 )
+from tests.e2e.released import RELEASED, install_release
 from tests.e2e.traffic import Traffic
 
-RELEASED = ("4239287", "32626983", "9fba214f")
-"""The commits that were released, oldest first. CI upgrades from the newest, and tier 3 from the others."""
 FIRST, NEWEST = RELEASED[0], RELEASED[-1]
 TOO_SLOW = (4, 7, 8)
 """The first release's exit codes for machines, services and checks that do not answer in time."""
@@ -51,19 +50,7 @@ def commit(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def released_command(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The command `kubeforge` of the older release, from this repository's own history."""
-    directory = tmp_path_factory.mktemp("released")
-    archive = directory / "released.tar"
-    result = run("git", "-C", REPOSITORY, "archive", f"--output={archive}", commit, expect=None)
-    assert result.returncode == 0, f"{result.stderr.strip()}; in a shallow clone run: git fetch --unshallow"
-    run("tar", "--extract", f"--file={archive}", f"--directory={directory}")
-    uv = REPOSITORY / ".venv/bin/uv"
-    run(uv, "venv", "--quiet", "--python", "/usr/bin/python3", directory / "venv")
-    python, overrides = directory / "venv/bin/python", directory / "scripts/overrides.txt"
-    install = ("pip", "install", "--quiet", "--python", python, "--overrides", overrides, "-e", directory)
-    # The first two releases do not pin their indirect dependencies.
-    constraints = directory / "scripts/constraints.txt"
-    run(uv, *install, *(("--constraints", constraints) if constraints.exists() else ()), seconds=300)
-    return directory / "venv/bin/kubeforge"
+    return install_release(commit, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,26 @@
+"""Installs earlier releases from this repository's own history."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.cluster import REPOSITORY, run
+
+RELEASED = ("4239287", "32626983", "9fba214f", "2c9421c2")
+"""The commits that were released, oldest first. CI upgrades from the newest, and tier 3 from the others."""
+
+
+def install_release(commit: str, directory: Path) -> Path:
+    """Returns the release's `kubeforge` command."""
+    archive = directory / "released.tar"
+    result = run("git", "-C", REPOSITORY, "archive", f"--output={archive}", commit, expect=None)
+    assert result.returncode == 0, f"{result.stderr.strip()}; in a shallow clone run: git fetch --unshallow"
+    run("tar", "--extract", f"--file={archive}", f"--directory={directory}")
+    uv = REPOSITORY / ".venv/bin/uv"
+    run(uv, "venv", "--quiet", "--python", "/usr/bin/python3", directory / "venv")
+    python, overrides = directory / "venv/bin/python", directory / "scripts/overrides.txt"
+    install = ("pip", "install", "--quiet", "--python", python, "--overrides", overrides, "-e", directory)
+    # The first two releases do not pin their indirect dependencies.
+    constraints = directory / "scripts/constraints.txt"
+    run(uv, *install, *(("--constraints", constraints) if constraints.exists() else ()), seconds=300)
+    return directory / "venv/bin/kubeforge"
