@@ -19,7 +19,6 @@ from kubeforge.stages.bundle import release
 from tests.e2e import test_power_off, test_workloads
 from tests.e2e.cluster import (
     ON_THIS_DISK,
-    REPOSITORY,
     ROLLOUT_SECONDS,
     Cluster,
     Object,

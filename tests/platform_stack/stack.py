@@ -55,4 +55,6 @@ class Stack:
     def namespace(self, name: str, level: str = "privileged") -> Object:
         """An add-on that creates a namespace with this Pod Security level."""
         metadata = {"name": name, "labels": {"pod-security.kubernetes.io/enforce": level}}
-        return self.objects(f"{name}-namespace", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+        return self.objects(
+            f"{name}-namespace", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}
+        )
