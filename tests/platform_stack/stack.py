@@ -17,7 +17,7 @@ WORKERS = {"w1": f"{PREFIX}.21", "w2": f"{PREFIX}.22", "w3": f"{PREFIX}.23"}
 
 @dataclass
 class Stack:
-    """``sources`` is a directory with `charts/`, `manifests/` and `images/`, or None for the official ones."""
+    """``sources`` has `charts/`, `manifests/` and `images/`. Without it, the official ones are used."""
 
     directory: Path
     sources: Path | None
