@@ -13,7 +13,7 @@ from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace
 from tests.conformance.hooks import self_signed_certificate
 from tests.conformance.lifecycle import assert_discoverable, check_api_operations
-from tests.conformance.test_api_status import job
+from tests.conformance.workloads import job
 
 _ADMISSION = "admissionregistration.k8s.io/v1"
 _SUBJECTS = [{"kind": "User", "user": {"name": "nobody-of-this-name"}}]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace, NewNamespace
-from tests.conformance.test_api_status import job
+from tests.conformance.workloads import job
 from tests.e2e.cluster import eventually, names
 
 INDEX = "batch.kubernetes.io/job-completion-index"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace
-from tests.conformance.test_api_status import IDLE, replication_controller
+from tests.conformance.workloads import IDLE, replication_controller
 from tests.e2e.cluster import eventually, idle_pod, web_server, workload
 
 

@@ -12,7 +12,7 @@ import pytest
 from tests.conformance.api import ApiError, Object
 from tests.conformance.conftest import Namespace
 from tests.conformance.custom import FREE, CrdFactory, crd_version, object_schema
-from tests.conformance.test_machinery_reading import aggregated_discovery
+from tests.conformance.discovery import aggregated_discovery
 from tests.e2e.cluster import eventually, names, workload
 
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"

@@ -9,7 +9,7 @@ import pytest
 
 from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace
-from tests.conformance.test_api_status import IDLE
+from tests.conformance.workloads import IDLE
 from tests.e2e.cluster import eventually, workload
 
 GROUP = "admissionregistration.k8s.io/v1"

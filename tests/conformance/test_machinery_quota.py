@@ -8,7 +8,7 @@ import pytest
 
 from tests.conformance.api import ApiError, Object
 from tests.conformance.conftest import Namespace, NewNamespace
-from tests.conformance.test_api_status import IDLE, replication_controller
+from tests.conformance.workloads import IDLE, replication_controller
 from tests.e2e.cluster import container, eventually, idle_pod, names, pod, service, workload
 
 DONGLE = "example.com/dongle"

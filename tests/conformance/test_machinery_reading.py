@@ -5,14 +5,13 @@ Source: test/e2e/apimachinery/{watch,chunking,table_conversion,*discovery,server
 
 from __future__ import annotations
 
-import json
 import threading
-from typing import Any
 
 import pytest
 
 from tests.conformance.api import Api, Object, Watch
 from tests.conformance.conftest import Namespace
+from tests.conformance.discovery import aggregated_discovery
 from tests.e2e.cluster import names
 
 
@@ -193,24 +192,6 @@ def test_discovery_lists_each_api_group_with_preferred_version(api: Api) -> None
             api_group["preferredVersion"]["groupVersion"],
         )
         assert resource_list["resources"]
-
-
-AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
-
-
-def aggregated_discovery(api: Api, path: str = "/apis") -> dict[str, Any]:
-    """Resources by group and version, from the aggregated discovery document."""
-    response = api.request("GET", path, headers={"Accept": f"{AGGREGATED},application/json"})
-    assert response.headers["Content-Type"] == AGGREGATED
-    document = json.loads(response.data)
-    assert (document["apiVersion"], document["kind"]) == ("apidiscovery.k8s.io/v2", "APIGroupDiscoveryList")
-    return {
-        f"{group['metadata'].get('name', '')}/{version['version']}": {
-            resource["resource"]: resource for resource in version["resources"]
-        }
-        for group in document["items"]
-        for version in group["versions"]
-    }
 
 
 @pytest.mark.conformance(

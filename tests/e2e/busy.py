@@ -3,7 +3,7 @@
 import yaml
 
 from tests.e2e.cluster import Cluster, container, copy_inventory, service, web_deployment, workload
-from tests.e2e.test_upgrade import NAMESPACE, TAKES_ALL, database_manifests, run_command_under_traffic
+from tests.e2e.upgrade_traffic import NAMESPACE, TAKES_ALL, database_manifests, run_command_under_traffic
 
 
 def ha_inventory(name, network):

@@ -17,6 +17,11 @@ from tests import log_stores
 from tests.e2e.cluster import Cluster, copy_inventory, eventually
 from tests.unit.kubeforge.operations.images import made as image_archives
 
+# These modules hold checks that several test files run, and their failures should show the values.
+pytest.register_assert_rewrite(
+    "tests.e2e.power_loss", "tests.e2e.upgrade_traffic", "tests.e2e.workload_checks"
+)
+
 _HERE = Path(__file__).parent
 #: Closed, it removes the shared cluster.
 _removal = contextlib.ExitStack()

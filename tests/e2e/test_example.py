@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e import test_ingresses
+from tests.e2e import https
 from tests.e2e.cluster import REPOSITORY, Cluster, eventually
 from tests.registry import Registry
 
@@ -39,7 +39,7 @@ def registry(cluster: Cluster) -> Iterator[str]:
 def render_example(directory: Path, registry: str) -> Path:
     """The example with the values that its header asks users to fill in."""
     documents = list(yaml.safe_load_all(EXAMPLE.read_text().replace("registry.example.com", registry)))
-    certificate = test_ingresses.tls_secret(directory, HOST)
+    certificate = https.tls_secret(directory, HOST)
     documents[0] = {**documents[0], "data": certificate["data"], "stringData": {}}
     path = directory / "shop.yaml"
     path.write_text(yaml.safe_dump_all(documents))
@@ -62,7 +62,7 @@ def test_example_application_runs_after_kubectl_apply(
 
     def page() -> str:
         try:
-            return test_ingresses.https_get(gateway_address, context, HOST)
+            return https.https_get(gateway_address, context, HOST)
         except (OSError, http.client.HTTPException) as error:
             return repr(error)
 

@@ -7,38 +7,29 @@ runs workloads and loses a control-plane machine.
 from __future__ import annotations
 
 import json
-import os
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from kubeforge.stages.bundle import release
-from tests.e2e import test_power_off, test_workloads
+from tests.e2e import power_loss, workload_checks
 from tests.e2e.cluster import (
     ON_THIS_DISK,
     ROLLOUT_SECONDS,
     Cluster,
-    Object,
-    container,
     copy_inventory,
     run,
     service,
     web_deployment,
-    workload,
 )
 from tests.e2e.released import RELEASED, install_release
-from tests.e2e.traffic import Traffic
+from tests.e2e.upgrade_traffic import NAMESPACE, TAKES_ALL, database_manifests, run_command_under_traffic
 
 FIRST, NEWEST = RELEASED[0], RELEASED[-1]
 TOO_SLOW = (4, 7, 8)
 """The first release's exit codes for machines, services and checks that do not answer in time."""
-NAMESPACE = "upgrade"
-WRITES, QUESTIONS = (200, 100) if len(os.sched_getaffinity(0)) >= 4 else (50, 25)
-"""Requests per second. On fewer cores the higher rates would only slow the upgrade down."""
-TAKES_ALL = {"tolerations": [{"operator": "Exists"}]}
 
 
 @pytest.fixture(scope="module", params=[pytest.param(NEWEST, marks=pytest.mark.tier2), *RELEASED[:-1]])
@@ -90,54 +81,6 @@ def cluster(
         cluster.down()
 
 
-def database_manifests() -> tuple[Object, ...]:
-    """A StatefulSet that goes on writing to a volume of its worker."""
-    volume = {
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {"name": "data"},
-        "spec": {
-            "capacity": {"storage": "1Gi"},
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": "by-hand",
-            "hostPath": {"path": "/var/lib/data", "type": "DirectoryOrCreate"},
-        },
-    }
-    claim = {
-        "metadata": {"name": "data"},
-        "spec": {
-            "storageClassName": "by-hand",
-            "accessModes": ["ReadWriteOnce"],
-            "resources": {"requests": {"storage": "1Gi"}},
-        },
-    }
-    write = "n=0; while true; do n=$((n+1)); echo $n >>/data/log; sleep 0.1; done"
-    mounts = [{"name": "data", "mountPath": "/data"}]
-    template = {"containers": [container("sh", "-c", write, volumeMounts=mounts)]}
-    return volume, workload("StatefulSet", "db", template, serviceName="db", volumeClaimTemplates=[claim])
-
-
-def running_containers(cluster: Cluster) -> set[tuple[str, str, int]]:
-    """The name, container and restart count of everything that is running."""
-    return {
-        (pod["metadata"]["name"], status["containerID"], status["restartCount"])
-        for pod in cluster.get("pods", namespace=NAMESPACE)["items"]
-        for status in pod["status"]["containerStatuses"]
-    }
-
-
-def build_traffic_generator(cluster: Cluster, writes: int, questions: int) -> Traffic:
-    port = cluster.get("service", "web", namespace=NAMESPACE)["spec"]["ports"][0]["nodePort"]
-    return Traffic(
-        cluster.kubeconfig,
-        NAMESPACE,
-        cluster.addresses["w1"],
-        port,
-        writes=writes,
-        questions=questions,
-    )
-
-
 def installed_releases(cluster: Cluster) -> set[str]:
     """The releases that the machines report running."""
     return {
@@ -159,25 +102,6 @@ def pending_apt_updates(cluster: Cluster, machine: str) -> str:
     return cluster.on(machine, "apt-get -s install --only-upgrade containerd | grep Inst || true")
 
 
-def run_command_under_traffic(
-    cluster: Cluster, verb: str, *options: str, writes: int = WRITES, questions: int = QUESTIONS
-) -> str:
-    """Run a command while the cluster is in use, check that nothing is lost, and return the figures."""
-    before = running_containers(cluster)
-    with build_traffic_generator(cluster, writes, questions) as load:
-        started_at = time.monotonic()
-        cluster.kubeforge(verb, *options, seconds=ROLLOUT_SECONDS)
-        elapsed = time.monotonic() - started_at
-    summary = (
-        f"{len(load.written)} writes, {load.longest_write_gap:.2f} s without; {load.response_count} answers"
-    )
-    figures = f"{verb}, {elapsed:.0f} s: {summary}"
-    assert load.written and not load.lost, figures
-    assert load.response_count and not load.unanswered, figures
-    assert running_containers(cluster) == before
-    return figures
-
-
 @pytest.fixture(scope="module")
 def old_release(cluster: Cluster, commit: str) -> str:
     """The name of the release that the cluster started with."""
@@ -196,15 +120,15 @@ def test_upgrade_causes_no_disruption(cluster: Cluster, old_release: str) -> Non
 
 
 # These run on the upgraded cluster here, and on a new one in their own modules.
-web = test_workloads.web
-test_a_service_answers_pods = test_workloads.test_service_is_reachable_from_pod_by_ip_and_all_dns_names
+web = workload_checks.web
+test_a_service_answers_pods = workload_checks.check_service_is_reachable_from_pod_by_ip_and_all_dns_names
 test_stateful_pods_start_in_order = (
-    test_workloads.test_stateful_set_pods_start_in_order_and_resolve_each_other_by_dns
+    workload_checks.check_stateful_set_pods_start_in_order_and_resolve_each_other_by_dns
 )
-test_containers_are_restarted = test_workloads.test_liveness_failure_restarts_and_memory_overuse_is_oom_killed
-test_a_control_plane_machine_loses_power = (
-    test_power_off.test_control_plane_power_loss_under_load_loses_no_write
+test_containers_are_restarted = (
+    workload_checks.check_liveness_failure_restarts_and_memory_overuse_is_oom_killed
 )
+test_a_control_plane_machine_loses_power = power_loss.check_control_plane_power_loss_under_load_loses_no_write
 
 
 @pytest.mark.tier3

@@ -15,7 +15,7 @@ import pytest
 
 from control_plane.lib.tls import certificates
 from control_plane.node.network import ipsec
-from tests.component.network.test_network_ipsec import CONFIG, PLUGINS, node_client_config
+from tests.component.network.ipsec_config import CONFIG, PLUGINS, node_client_config
 from tests.emulated import emulated_machine
 
 _MODULES = "veth bridge esp4 esp6 xfrm_user nf_tables nft_xfrm nft_chain_nat nft_masq"

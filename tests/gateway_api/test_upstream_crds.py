@@ -15,7 +15,7 @@ from kubeforge.stages.builtin_objects import stage
 from kubeforge.stages.builtin_objects.gateway_api import crds
 from tests.component.gateway.conftest import ingress_env  # noqa: F401  (a fixture)
 from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
-from tests.component.gateway.test_gateways import condition_states, gateway, route
+from tests.component.gateway.objects import condition_states, gateway, route
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
 from tests.waiting import eventually
 

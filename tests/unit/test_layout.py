@@ -3,6 +3,7 @@
 import importlib
 import importlib.util
 import pkgutil
+import re
 import subprocess
 import sys
 import tomllib
@@ -104,3 +105,23 @@ def test_the_import_contract_covers_every_package_of_kubeforge():
         for module in pkgutil.iter_modules([str(ROOT / "kubeforge" / group)])
     }
     assert packages - groups == set(" | ".join(layers).split(" | "))
+
+
+def test_no_test_file_is_imported():
+    """A test file that is also imported runs twice, so its classes and constants exist twice."""
+    files = [*(ROOT / "tests").rglob("*.py"), *(ROOT / "benchmarks").rglob("*.py")]
+    test_files = {file.stem for file in files if file.name.startswith("test_")}
+    statement = re.compile(r"^ *(?:from tests\b\S* import (?:\([^)]*|.*)|import tests\b.*)", re.MULTILINE)
+    imports = {
+        f"{file.relative_to(ROOT)} imports {name}"
+        for file in files
+        for text in statement.findall(file.read_text())
+        for name in test_files.intersection(re.findall(r"\w+", text))
+    }
+    assert not imports, "Move what these files share into a helper module."
+
+
+def test_directories_of_unit_tests_mirror_the_packages():
+    unit = ROOT / "tests/unit"
+    directories = {file.parent.relative_to(unit) for file in unit.rglob("test_*.py")}
+    assert [directory for directory in directories if not (ROOT / directory).is_dir()] == []

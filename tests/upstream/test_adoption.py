@@ -28,7 +28,7 @@ from tests.e2e.cluster import (
     run,
     service,
 )
-from tests.e2e.test_upgrade import NAMESPACE
+from tests.e2e.upgrade_traffic import NAMESPACE
 from tests.upstream.kubeadm import Kubeadm
 
 HOST = "10.74.0.1"

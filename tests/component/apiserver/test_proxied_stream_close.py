@@ -18,8 +18,8 @@ import uvloop
 
 from control_plane.apiserver.endpoints.connect import spdy, upstream
 from control_plane.lib.http import client
+from tests.component.apiserver.kubectl_command import kubectl
 from tests.component.apiserver.running_server import RunningServer
-from tests.component.apiserver.test_server_streams import kubectl
 
 DATA = random.Random(1).randbytes(1 << 20) * 8
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"

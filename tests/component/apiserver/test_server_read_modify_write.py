@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from control_plane.api import codec, meta, schema, scheme
+from tests.component.apiserver.apply_kinds import APPLY, KINDS, STATED
 from tests.component.apiserver.running_server import Client, RunningServer
-from tests.component.apiserver.test_server_apply_kinds import APPLY, KINDS, STATED
 from tests.unit.control_plane.apiserver.registry.good_objects import GOOD
 
 JSON = {"Content-Type": "application/json"}

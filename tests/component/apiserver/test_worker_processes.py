@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.component.apiserver.apiextensions.test_workers import etcd_flags
+from tests.component.apiserver.apiextensions.etcd_flags import etcd_flags
 
 
 def child_worker_pid(server) -> int:

@@ -15,8 +15,8 @@ from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.aws import config
 from control_plane.cloud_controller_manager.providers.aws.api import Api
 from control_plane.cloud_controller_manager.providers.aws.load_balancers import AwsLoadBalancers
+from tests.component.cloud_controller_manager.aws_role import Role, service
 from tests.component.cloud_controller_manager.aws_world import CLUSTER, ENVIRONMENT, AwsServer, SimulatedAws
-from tests.component.cloud_controller_manager.test_ccm_aws_permissions import Role, service
 
 
 class Account:

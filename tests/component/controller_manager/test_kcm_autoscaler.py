@@ -13,7 +13,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from tests.component.controller_manager.manager import Cluster
-from tests.component.controller_manager.test_kcm_custom_resources import CRDS
+from tests.component.controller_manager.objects import CRDS
 
 _METRICS = GroupVersionResource("metrics.k8s.io", "v1beta1", "pods", "PodMetrics")
 _OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}

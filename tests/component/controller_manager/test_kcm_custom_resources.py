@@ -14,10 +14,7 @@ from control_plane.api.resources import (
 )
 from tests.component.apiserver.apiextensions import crds
 from tests.component.controller_manager.manager import Cluster
-
-CRDS = GroupVersionResource(
-    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False
-)
+from tests.component.controller_manager.objects import CRDS
 
 
 async def create_crd(cluster: Cluster, **version: Any) -> GroupVersionResource:

@@ -19,7 +19,7 @@ from kubeforge import resources
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import manifests, snapshot_crds, stage
 from tests.component.controller_manager.manager import Cluster
-from tests.component.controller_manager.test_kcm_volumes import DRIVER
+from tests.component.controller_manager.objects import DRIVER
 from tests.csi.group_snapshots import GroupController, Snapshotter
 
 ROOT = Path(__file__).parents[3]

@@ -48,33 +48,7 @@ from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.service.cidrs import ServiceCidrController
 from control_plane.lib.clock import FakeClock
 from tests.component.controller_manager.manager import Cluster, Manager
-
-
-def pod_template(app: str, image: str = "x:1", **spec: Any) -> Object:
-    containers = [{"name": "c", "image": image, "ports": [{"name": "web", "containerPort": 8080}]}]
-    return {"metadata": {"labels": {"app": app}}, "spec": {"containers": containers, **spec}}
-
-
-def workload(kind: str, name: str, image: str = "x:1", **spec: Any) -> Object:
-    return {
-        "apiVersion": "apps/v1",
-        "kind": kind,
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {"selector": {"matchLabels": {"app": name}}, "template": pod_template(name, image), **spec},
-    }
-
-
-def job(name: str, image: str = "ok", **spec: Any) -> Object:
-    return {
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {"template": pod_template(name, image, restartPolicy="Never"), **spec},
-    }
-
-
-def status_count(obj: Object, field: str) -> int:
-    return int((obj.get("status") or {}).get(field) or 0)
+from tests.component.controller_manager.objects import job, pod_template, status_count, workload
 
 
 def image_of(pod: Object) -> str:

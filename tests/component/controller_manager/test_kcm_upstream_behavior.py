@@ -24,7 +24,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from tests.component.controller_manager.manager import Cluster
-from tests.component.controller_manager.test_kcm_process import job, status_count, workload
+from tests.component.controller_manager.objects import job, status_count, workload
 
 REVISION = "deployment.kubernetes.io/revision"
 

@@ -17,8 +17,8 @@ from control_plane.api.resources import (
     VOLUME_ATTRIBUTES_CLASSES,
 )
 from tests.component.controller_manager.manager import Cluster
+from tests.component.controller_manager.objects import DRIVER
 
-DRIVER = "disk.csi.test"
 MANAGED = {"volumes.kubernetes.io/controller-managed-attach-detach": "true"}
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
-from tests.component.gateway.test_gateways import condition_states, gateway, route
+from tests.component.gateway.objects import condition_states, gateway, route
 from tests.waiting import eventually
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.tls import certificates
-from tests.component.gateway import test_gateways
+from tests.component.gateway import objects
 from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
 from tests.gateways import ca_config_map, create_ca, gateway, listener, route, rule, tls_secret
@@ -113,14 +113,14 @@ def test_mtls_listener_serves_once_its_ca_config_map_exists(ingress_env: Ingress
     ca = ingress_env.server.authority
     ingress_env.secret("client-asked", *ca.issue("asked", usage="server", names=("asked.example",)))
     tls = {"certificateRefs": [{"name": "client-asked"}]}
-    item = test_gateways.gateway("asking", {"name": "https", "port": 8443, "protocol": "HTTPS", "tls": tls})
+    item = objects.gateway("asking", {"name": "https", "port": 8443, "protocol": "HTTPS", "tls": tls})
     item["spec"]["tls"] = {"frontend": {"default": frontend_validation("clients")}}
     ingress_env.create_service("asked", ingress_env.pod("asked"))
-    ingress_env.make(item, test_gateways.route("asked", "asked.example", "asked", "asking"))
+    ingress_env.make(item, objects.route("asked", "asked.example", "asked", "asking"))
 
     def listener_conditions() -> dict[str, str]:
         (listener,) = ingress_env.status("gateway", "asking").get("listeners") or [{"conditions": []}]
-        return test_gateways.condition_states(listener["conditions"])
+        return objects.condition_states(listener["conditions"])
 
     eventually(lambda: listener_conditions().get("Accepted") == "False NoValidCACertificate", "the status")
     assert listener_conditions()["ResolvedRefs"] == "False InvalidCACertificateRef"

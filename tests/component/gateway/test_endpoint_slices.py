@@ -10,7 +10,7 @@ from tests.component.gateway.ingress_environment import (
     NODE_IPV6,
     IngressEnvironment,
 )
-from tests.component.gateway.test_gateways import gateway
+from tests.component.gateway.objects import gateway
 from tests.waiting import eventually
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name!=kubernetes"

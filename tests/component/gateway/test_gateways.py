@@ -10,22 +10,8 @@ from tests.component.gateway.ingress_environment import (
     IngressEnvironment,
     ingress_path,
 )
+from tests.component.gateway.objects import condition_states, gateway, route
 from tests.waiting import eventually
-
-
-def gateway(name: str, *listeners: dict[str, Any]) -> dict[str, Any]:
-    spec = {"gatewayClassName": "kubeforge", "listeners": list(listeners)}
-    return {"kind": "Gateway", "metadata": {"name": name}, "spec": spec}
-
-
-def route(name: str, host: str, service: str, parent: str) -> dict[str, Any]:
-    rule = {"backendRefs": [{"name": service, "port": 80}]}
-    spec = {"parentRefs": [{"name": parent}], "hostnames": [host], "rules": [rule]}
-    return {"kind": "HTTPRoute", "metadata": {"name": name}, "spec": spec}
-
-
-def condition_states(conditions: list[dict[str, Any]]) -> dict[str, str]:
-    return {condition["type"]: f"{condition['status']} {condition['reason']}" for condition in conditions}
 
 
 def test_gateway_serves_routes_alongside_ingresses_and_reports_status(

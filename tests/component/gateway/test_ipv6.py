@@ -16,7 +16,7 @@ from tests.component.gateway.ingress_environment import (
     IngressEnvironment,
     ingress_path,
 )
-from tests.component.gateway.test_gateways import condition_states, gateway, route
+from tests.component.gateway.objects import condition_states, gateway, route
 from tests.waiting import eventually
 
 IPV4_SERVICES, IPV6_SERVICES = "10.96.0.0/12", "fd00:96::/112"

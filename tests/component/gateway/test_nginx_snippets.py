@@ -4,32 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import itertools
 import subprocess
 
 import pytest
 
 from control_plane.lib.gateway.nginx import options
 from control_plane.lib.gateway.nginx.options import PREFIX
-from tests.unit.control_plane.lib.gateway.test_ingress_plan import ingress_path
-
-_numbers = itertools.count()
-
-
-def ingress(host, path="/", service="a", namespace="default", **annotations):
-    number = next(_numbers)
-    metadata = {
-        "name": f"ingress-{number:04}",
-        "namespace": namespace,
-        "uid": str(number),
-        "annotations": {PREFIX + key.replace("_", "-"): value for key, value in annotations.items()},
-    }
-    rules = [{"host": host, "http": {"paths": [ingress_path(service, path, "Prefix")]}}]
-    return {
-        "kind": "Ingress",
-        "metadata": metadata,
-        "spec": {"ingressClassName": "kubeforge", "rules": rules},
-    }
+from tests.component.gateway.objects import ingress
 
 
 def serve_ingresses(proxy, *ingresses):

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import ingress_classes, ingress_selection
 from control_plane.lib.tls import certificates
-from tests.component.gateway.test_nginx_snippets import ingress
+from tests.component.gateway.objects import ingress
 from tests.gateways import create_ca, tls_secret
 
 OURS, THEIRS = create_ca("ours"), create_ca("theirs")

@@ -19,7 +19,7 @@ from tests import gateways
 from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
 from tests.gateways import gateway, listener, route, rule
-from tests.unit.control_plane.lib.gateway.test_ingress_plan import ingress_path
+from tests.unit.control_plane.lib.gateway.ingresses import ingress_path
 from tests.waiting import eventually
 
 HOST = "shop.example"

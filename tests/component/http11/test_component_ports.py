@@ -30,7 +30,7 @@ from control_plane.node.kubelet.assembly import server as assembly
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.server import listener
 from tests.ports import free_port
-from tests.unit.control_plane.apiserver.authentication import test_certificate_chains as chains
+from tests.unit.control_plane.apiserver.authentication import certificate_signers as chains
 
 PEM = serialization.Encoding.PEM
 DAY = 86_400
@@ -56,7 +56,7 @@ class Site:
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.api, self.port, self.days_ahead = directory, ApiServer(), free_port(), 0
-        self.ca, self.proxy_ca = (chains.Signer(chains._x509_name(name)) for name in ("ca", "proxy-ca"))
+        self.ca, self.proxy_ca = (chains.Signer(chains.x509_name(name)) for name in ("ca", "proxy-ca"))
         (directory / "ca.crt").write_bytes(self.ca.certificate.public_bytes(PEM))
         (directory / "proxy-ca.crt").write_bytes(self.proxy_ca.certificate.public_bytes(PEM))
 
@@ -67,7 +67,7 @@ class Site:
         context.maximum_version = ssl.TLSVersion.TLSv1_2
         if signer is not None:
             key = ec.generate_private_key(ec.SECP256R1())
-            certificates = (signer.sign(chains._x509_name("ana"), key=key), *chain)
+            certificates = (signer.sign(chains.x509_name("ana"), key=key), *chain)
             pem = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
             file = self.directory / "client.pem"
             file.write_bytes(pem + b"".join(certificate.public_bytes(PEM) for certificate in certificates))
@@ -202,7 +202,7 @@ async def test_certificate_of_a_removed_ca_is_rejected_on_an_open_connection(
 async def test_certificate_of_an_intermediate_ca_works_on_a_resumed_connection(
     site: Site, component: Any
 ) -> None:
-    intermediate = chains.Signer(chains._x509_name("intermediate"), site.ca)
+    intermediate = chains.Signer(chains.x509_name("intermediate"), site.ca)
     client = site.client(intermediate, intermediate.certificate)
     async with component(site):
         with await site.connect(client) as first, await site.connect(client, first.session) as resumed:
@@ -210,7 +210,7 @@ async def test_certificate_of_an_intermediate_ca_works_on_a_resumed_connection(
 
 
 async def test_front_proxy_intermediate_ca_cannot_authenticate_users(site: Site) -> None:
-    intermediate = chains.Signer(chains._x509_name("intermediate"), site.proxy_ca)
+    intermediate = chains.Signer(chains.x509_name("intermediate"), site.proxy_ca)
     async with run_scheduler(site):
         with await site.connect(site.client(intermediate, intermediate.certificate)) as connection:
             assert await get(connection) == 401

@@ -12,8 +12,8 @@ from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import checks, facts
 from kubeforge.state import local as states
 from tests import layouts
-from tests.component.kubeforge import test_role_variables as roles
-from tests.unit.kubeforge.test_preflight import FIT
+from tests.component.kubeforge import role_checks as roles
+from tests.unit.kubeforge.stages.preflight.machine_facts import FIT
 
 pytestmark = pytest.mark.parametrize("name", layouts.LAYOUTS)
 

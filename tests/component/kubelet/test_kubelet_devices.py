@@ -12,9 +12,8 @@ import pytest
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.device_plugin import RESOURCE, VARIABLE, DevicePlugin
 from tests.component.kubelet.node_machine import NODE, Node
+from tests.component.kubelet.pods import SLEEP, call_pod_resources_api
 from tests.waiting import eventually
-
-SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.2; done"]
 
 
 @pytest.fixture(scope="module")
@@ -43,15 +42,6 @@ def container_with_devices(count: int, **fields: Any) -> dict[str, Any]:
 def device_health(pod: dict[str, Any]) -> dict[str, str]:
     statuses = pod["status"]["containerStatuses"][0].get("allocatedResourcesStatus") or [{"resources": []}]
     return {device["resourceID"]: device["health"] for device in statuses[0]["resources"]}
-
-
-def call_pod_resources_api(node: Node, method: str, request: Any, response_type: Any) -> Any:
-    """Queries the kubelet as a monitoring agent does."""
-    with grpc.insecure_channel(f"unix://{node.folder}/kubelet/pod-resources/kubelet.sock") as channel:
-        call = channel.unary_unary(
-            f"/v1.PodResourcesLister/{method}", type(request).SerializeToString, response_type.FromString
-        )
-        return call(request, timeout=10)
 
 
 def test_container_gets_device_plugin_allocation_and_health_updates(node: Node, plugin: DevicePlugin) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.node_machine import NODE, Node
-from tests.component.kubelet.test_kubelet_devices import SLEEP, call_pod_resources_api
+from tests.component.kubelet.pods import SLEEP, call_pod_resources_api, pod_condition
 from tests.waiting import eventually
 
 ALONE = {"cpu": "1", "memory": "32Mi"}
@@ -113,10 +113,6 @@ def test_exclusive_cpu_assignment_survives_kubelet_restart(node_with_reserved_cp
     node.delete("alone")
     node.wait_until_deleted("alone")
     eventually(lambda: container_cpuset(node, "shared") == all_cpus, "the processor is everybody's again")
-
-
-def pod_condition(pod: dict[str, Any], kind: str) -> dict[str, Any]:
-    return next((entry for entry in pod["status"].get("conditions", ()) if entry["type"] == kind), {})
 
 
 def test_cpu_manager_policy_change_requires_drained_node(node_with_reserved_cpus: Node) -> None:

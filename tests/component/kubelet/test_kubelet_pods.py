@@ -12,18 +12,9 @@ import pytest
 from control_plane.node.kubelet import machine
 from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
+from tests.component.kubelet.pods import SLEEP, container_statuses, shell
 from tests.component.monitoring.scraping import Scrape
 from tests.waiting import eventually
-
-SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.2; done"]
-
-
-def shell(script: str) -> list[str]:
-    return ["sh", "-c", script]
-
-
-def container_statuses(pod: dict[str, Any], field: str = "containerStatuses") -> list[dict[str, Any]]:
-    return pod["status"].get(field, [])  # type: ignore[no-any-return]
 
 
 def test_node_registers_as_ready_with_heartbeat_lease(node: Node) -> None:

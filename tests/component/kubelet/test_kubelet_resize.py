@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.component.kubelet.node_machine import Node
-from tests.component.kubelet.test_kubelet_managers import pod_condition
+from tests.component.kubelet.pods import pod_condition
 
 
 def test_pod_memory_limit_is_not_lowered_below_the_usage(node: Node) -> None:

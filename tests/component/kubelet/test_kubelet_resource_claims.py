@@ -10,7 +10,7 @@ import pytest
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.claim_driver import NAME, ClaimDriver
 from tests.component.kubelet.node_machine import NODE, Node
-from tests.component.kubelet.test_kubelet_devices import SLEEP, call_pod_resources_api
+from tests.component.kubelet.pods import SLEEP, call_pod_resources_api
 from tests.waiting import eventually
 
 GROUP = "/apis/resource.k8s.io/v1"

@@ -11,7 +11,7 @@ import pytest
 
 from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
-from tests.component.kubelet.test_kubelet_devices import SLEEP
+from tests.component.kubelet.pods import SLEEP
 from tests.waiting import eventually
 
 PAGES = Path("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.component.kubelet.node_machine import NODE, Node
-from tests.component.kubelet.test_kubelet_devices import SLEEP
+from tests.component.kubelet.pods import SLEEP
 from tests.login_manager import FakeLogind
 from tests.waiting import eventually
 

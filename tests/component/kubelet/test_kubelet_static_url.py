@@ -14,7 +14,7 @@ import pytest
 from kubeforge.stages.bundle.images import BUSYBOX
 from tests import ports
 from tests.component.kubelet.node_machine import NODE, Node
-from tests.component.kubelet.test_kubelet_devices import SLEEP
+from tests.component.kubelet.pods import SLEEP
 
 
 class ManifestHandler(BaseHTTPRequestHandler):

@@ -10,7 +10,7 @@ import pytest
 from control_plane.node.kubelet.volumes import manager
 from tests.csi.driver import NodeDriver
 from tests.csi.node_volumes import NodeVolumes
-from tests.unit.control_plane.node.kubelet.test_selinux import LABEL, LEVEL, fake_selinux_root
+from tests.unit.control_plane.node.kubelet.selinux_root import LABEL, LEVEL, fake_selinux_root
 
 CONTEXT = f'context="{LABEL}"'
 

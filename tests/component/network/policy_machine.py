@@ -259,3 +259,7 @@ class PolicyNode(ProxyNode):
     def close(self) -> None:
         self.stop_network()
         super().close()
+
+
+def label_selector(**match_labels: str) -> dict[str, Any]:
+    return {"matchLabels": match_labels}

@@ -17,15 +17,15 @@ from typing import Any, cast
 
 import pytest
 
-from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client
 from control_plane.component_base import subprocesses
 from control_plane.lib.tls import certificates
 from control_plane.node.network import ipsec
 from control_plane.node.network.agent import CONFIG_NAME
 from tests.component.netns import Namespace, query_server
-from tests.component.network.test_network_encryption import Api, reconcile, request_with_packet_capture
-from tests.component.network.test_network_nodes import (
+from tests.component.network.encrypted_traffic import Api, reconcile, request_with_packet_capture
+from tests.component.network.ipsec_config import CONFIG, PLUGINS, node_client_config
+from tests.component.network.node_machines import (
     Machine,
     machines,  # noqa: F401  (a fixture)
     node_object,
@@ -33,29 +33,7 @@ from tests.component.network.test_network_nodes import (
 from tests.waiting import eventually
 
 _PROGRAM = "/usr/sbin/charon-systemd"
-PLUGINS = (
-    "random nonce aes sha2 hmac kdf gcm openssl pem pkcs1 pkcs8 x509 constraints pubkey kernel-netlink "
-    "socket-default vici"
-)
-CONFIG = """
-charon-systemd {{
-  load = {plugins}
-  plugins {{ vici {{ socket = unix://{socket} }} }}
-  filelog {{ log {{ path = {folder}/log }} }}
-}}
-swanctl {{ socket = unix://{socket} }}
-"""
 _NAT_TRAVERSAL = (4500).to_bytes(2, "big")
-
-
-def node_client_config(node: str, ca: certificates.CertificateAuthority) -> ClientConfig:
-    """The API credentials of a node's kube-network."""
-    subject = certificates.Subject(
-        common_name=f"system:kube-network:{node}", organization="system:kube-networks"
-    )
-    now, lifetime = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=2)
-    pair = certificates.issue_key_pair(subject, ca, "ecdsa-p256", lifetime, now)
-    return ClientConfig(server="", ca=ca.pair.certificate, certificate=pair.certificate, key=pair.key)
 
 
 class StrongSwan:

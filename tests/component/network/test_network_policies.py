@@ -5,18 +5,13 @@ from __future__ import annotations
 import json
 import signal
 import socket
-from typing import Any
 
 import pytest
 
 from tests.component.kube_proxy.proxy_machine import eventually
-from tests.component.network.policy_machine import OUTSIDE, PODS, PolicyNode
+from tests.component.network.policy_machine import OUTSIDE, PODS, PolicyNode, label_selector
 
 EVERYBODY = {*PODS, *OUTSIDE, "node"}
-
-
-def label_selector(**match_labels: str) -> dict[str, Any]:
-    return {"matchLabels": match_labels}
 
 
 def test_default_deny_policy_allows_only_node_and_pod_itself(policies: PolicyNode) -> None:

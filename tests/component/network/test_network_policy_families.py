@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from tests.component.network.policy_machine import ADDRESSES6, PolicyNode
-from tests.component.network.test_network_policies import label_selector
+from tests.component.network.policy_machine import ADDRESSES6, PolicyNode, label_selector
 
 
 def test_network_policy_enforces_peers_and_named_ports_over_ipv6(policies: PolicyNode) -> None:

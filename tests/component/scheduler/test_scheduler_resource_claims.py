@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
+from tests.component.scheduler.device_objects import (
+    API,
+    CLAIMS,
+    claim_status,
+    pod_spec_with_claim,
+    publish_devices,
+)
 from tests.component.scheduler.scheduler_bench import Bench
 from tests.waiting import eventually
-
-API = "/apis/resource.k8s.io/v1"
-CLAIMS = f"{API}/namespaces/default/resourceclaims"
 
 
 @pytest.fixture
@@ -28,24 +31,9 @@ def devices(bench: Bench) -> Iterator[Bench]:
             bench.admin.request("DELETE", f"{path}/{name}")
 
 
-def publish_devices(bench: Bench, node: str, *names: str) -> None:
-    pool = {"name": node, "generation": 1, "resourceSliceCount": 1}
-    spec = {"driver": "gpu.io", "pool": pool, "nodeName": node, "devices": [{"name": name} for name in names]}
-    response = bench.admin.post(f"{API}/resourceslices", {"metadata": {"name": node}, "spec": spec})
-    assert response.status == 201, response.body
-
-
 def create_resource_claim(bench: Bench, name: str) -> None:
     spec = {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}}
     assert bench.admin.post(CLAIMS, {"metadata": {"name": name}, "spec": spec}).status == 201
-
-
-def claim_status(bench: Bench, name: str) -> dict[str, Any]:
-    return dict(bench.admin.get(f"{CLAIMS}/{name}").json.get("status") or {})
-
-
-def pod_spec_with_claim(name: str) -> dict[str, Any]:
-    return {"resourceClaims": [{"name": "gpu", "resourceClaimName": name}]}
 
 
 def test_pod_is_scheduled_where_resource_claim_gets_a_device(devices: Bench) -> None:

@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from tests.component.scheduler.scheduler_bench import PODS, Bench
-from tests.component.scheduler.test_scheduler_resource_claims import (
+from tests.component.scheduler.device_objects import (
     API,
     CLAIMS,
     claim_status,
     pod_spec_with_claim,
     publish_devices,
 )
+from tests.component.scheduler.scheduler_bench import PODS, Bench
 from tests.waiting import eventually
 
 TEMPLATES = f"{API}/namespaces/default/resourceclaimtemplates"

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.component.scheduler.scheduler_bench import PODS, Bench
-from tests.component.scheduler.test_scheduler_volumes import (
+from tests.component.scheduler.volume_objects import (
     CLAIMS,
     VOLUMES,
     add_pvc,

@@ -26,10 +26,14 @@ from control_plane.node.kubelet.runtime import cri_translation, registry_credent
 from control_plane.node.kubelet.server import listener
 from control_plane.node.kubelet.volumes import manager
 from tests.ports import free_port
-from tests.unit.control_plane.apiserver.admission import test_opt_in_plugins as opt_in
-from tests.unit.control_plane.apiserver.admission.chain_server import Server, admission_attributes
-from tests.unit.control_plane.apiserver.admission.test_chain import KUBELET, pod
-from tests.unit.control_plane.controller_manager.test_kcm_lifecycle import WorldWithAggregatedApi
+from tests.unit.control_plane.apiserver.admission import image_policy as opt_in
+from tests.unit.control_plane.apiserver.admission.chain_server import (
+    KUBELET,
+    Server,
+    admission_attributes,
+    pod,
+)
+from tests.unit.control_plane.controller_manager.aggregated_api import WorldWithAggregatedApi
 
 ROOT = Path(__file__).parents[3]
 NODE_OWNER = {"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "node", "controller": True}
@@ -122,8 +126,8 @@ async def test_git_repo_volume_is_never_cloned(tmp_path: Path) -> None:
 
 
 async def test_image_policy_reviews_ephemeral_containers() -> None:
-    webhook = opt_in._Webhook({"status": {"allowed": False}})
-    plugin = image_policy.ImagePolicyWebhook(opt_in._policy(), webhook, FakeClock())
+    webhook = opt_in.ImageWebhook({"status": {"allowed": False}})
+    plugin = image_policy.ImagePolicyWebhook(opt_in.image_policy_plugin(), webhook, FakeClock())
     debugged = pod(ephemeralContainers=[{"name": "debug", "image": "unapproved"}])
     with pytest.raises(StatusError, match="image"):
         await plugin.validate(admission_attributes("UPDATE", "pods/ephemeralcontainers", debugged, pod()))

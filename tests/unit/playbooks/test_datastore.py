@@ -3,33 +3,15 @@
 from __future__ import annotations
 
 import getpass
-import sqlite3
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import datastore
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from control_plane.apiserver.storage import sqlite_table
-
-
-def write(data: Path, revision: int) -> None:
-    with closing(sqlite3.connect(data)) as database, database:
-        database.execute("PRAGMA journal_mode = WAL")
-        database.execute("CREATE TABLE IF NOT EXISTS changes (revision INTEGER PRIMARY KEY)")
-        database.execute("INSERT INTO changes VALUES (?)", (revision,))
-
-
-def stored_revisions(data: Path) -> list[int]:
-    with closing(sqlite3.connect(data)) as database:
-        return [row[0] for row in database.execute("SELECT revision FROM changes ORDER BY revision")]
-
-
-def run(operation: str, data: Path, file: Path, *, check: bool = False) -> dict[str, Any]:
-    params = {"operation": operation, "store": "sqlite", "data": str(data), "file": str(file)}
-    return datastore.run(params | {"owner": getpass.getuser(), "member": []}, check)
+from tests.unit.playbooks.datastore_commands import run, stored_revisions, write
 
 
 def test_datastore_restore_brings_back_backup_and_keeps_replaced_data(tmp_path: Path) -> None:

@@ -16,13 +16,9 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from tests.unit.fake_mounts import pretend_mount_points
-from tests.unit.playbooks.test_reset_ownership import PLAYBOOK, create
+from tests.unit.playbooks.machine_files import PLAYBOOK, create, files_below
 
 UID = "0b1f6c1e-8d5a-4f0e-9c57-3a2d1e4b5c6d"
-
-
-def files_below(top):
-    return {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
 
 
 @pytest.fixture

@@ -1,20 +1,12 @@
 """`down` and `remove` delete a service's files only if the machine's records show that we set it up."""
 
-from pathlib import Path
-
 import pytest
-import yaml
 from ansible_collections.kubeforge.machine.plugins.remote import reset
 
-PLAYBOOK = yaml.safe_load((Path(__file__).parents[3] / "playbooks/reset.yml").read_text())
+from tests.unit.playbooks.machine_files import PLAYBOOK, create
+
 ARGUMENTS = PLAYBOOK[-1]["tasks"][0]["kubeforge.machine.reset"]
 UNITS = "etc/systemd/system"
-
-
-def create(top, files):
-    for name, text in files.items():
-        (top / name).parent.mkdir(parents=True, exist_ok=True)
-        (top / name).write_text(text)
 
 
 def files_left_after_reset(top, packages=()):

@@ -12,9 +12,8 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import datastore, etcd_recover
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-from tests.unit.playbooks.test_datastore import run, stored_revisions, write
-from tests.unit.playbooks.test_reset_guards import files_below
-from tests.unit.playbooks.test_reset_ownership import create
+from tests.unit.playbooks.datastore_commands import run, stored_revisions, write
+from tests.unit.playbooks.machine_files import create, files_below
 
 
 def leave_uncheckpointed_wal(path, revision):

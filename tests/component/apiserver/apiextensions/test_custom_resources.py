@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.apiextensions.crds import CRDS
 from tests.component.apiserver.running_server import Client, Launcher, RunningServer
-from tests.component.apiserver.storage.test_encryption_at_rest import read_raw_etcd_value
+from tests.component.apiserver.storage.encryption_config import read_raw_etcd_value
 from tests.component.conftest import Etcd
 
 

@@ -5,18 +5,9 @@ from __future__ import annotations
 import time
 
 from tests.component.apiserver.apiextensions import crds
+from tests.component.apiserver.apiextensions.etcd_flags import etcd_flags
 from tests.component.apiserver.running_server import Client, Launcher
 from tests.component.conftest import Etcd
-
-
-def etcd_flags(etcd: Etcd) -> dict[str, str | None]:
-    return {
-        "datastore": None,
-        "etcd_servers": ",".join(etcd.endpoints),
-        "etcd_cafile": etcd.pki.cafile,
-        "etcd_certfile": etcd.pki.certfile,
-        "etcd_keyfile": etcd.pki.keyfile,
-    }
 
 
 def wait_for_status(client: Client, path: str, status: int) -> None:

@@ -143,3 +143,25 @@ def merge_patch(old: Object, changes: Object) -> Object:
         else:
             result[key] = value
     return result
+
+
+def service(name: str, **spec: Any) -> Object:
+    return {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}], **spec}}
+
+
+async def allocated_ips(api: Api) -> list[str]:
+    await api.store.wait_until_fresh()
+    return [entry.name for entry in api.store.scan("ipaddresses")]
+
+
+def pod(name: str, **spec: Any) -> Object:
+    labels = {"app": "a"}
+    return {
+        "metadata": {"name": name, "labels": labels},
+        "spec": {"containers": [{"name": "c", "image": "a:1"}], **spec},
+    }
+
+
+async def run(api: Api, name: str) -> None:
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    await api.patch("pods", name, {"status": status}, subresource="status")

@@ -14,8 +14,7 @@ from prometheus_client import REGISTRY
 
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions
-from tests.component.apiserver.registry.registry_api import Api, admit
-from tests.component.apiserver.registry.test_registry_subresources import pod, run
+from tests.component.apiserver.registry.registry_api import Api, admit, pod, run
 
 
 @pytest.mark.parametrize(

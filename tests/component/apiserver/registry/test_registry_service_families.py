@@ -16,8 +16,7 @@ from control_plane.api.errors import StatusError
 from control_plane.apiserver.registry import registries
 from control_plane.apiserver.storage import factory
 from control_plane.lib.clock import FakeClock
-from tests.component.apiserver.registry.registry_api import Api
-from tests.component.apiserver.registry.test_registry_services import allocated_ips, service
+from tests.component.apiserver.registry.registry_api import Api, allocated_ips, service
 
 IPV4, IPV6 = "10.96.0.0/16", "fd00:10:96::/112"
 

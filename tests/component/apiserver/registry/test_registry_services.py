@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -11,11 +10,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import registries
 from control_plane.apiserver.registry.services import node_ports
-from tests.component.apiserver.registry.registry_api import Api
-
-
-def service(name: str, **spec: Any) -> Object:
-    return {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}], **spec}}
+from tests.component.apiserver.registry.registry_api import Api, allocated_ips, service
 
 
 async def allocated_node_ports(api: Api) -> set[int]:
@@ -23,11 +18,6 @@ async def allocated_node_ports(api: Api) -> set[int]:
     assert entry is not None
     bits = node_ports.decode_port_bitmap(entry.decode().get("data"))
     return {30000 + number for number in range(64) if bits >> number & 1}
-
-
-async def allocated_ips(api: Api) -> list[str]:
-    await api.store.wait_until_fresh()
-    return [entry.name for entry in api.store.scan("ipaddresses")]
 
 
 async def test_cluster_ip_is_recorded_as_ipaddress_object(api: Api) -> None:

@@ -2,31 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from control_plane.api import scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from tests.component.apiserver.registry.registry_api import Api
-
-
-def pod(name: str, **spec: Any) -> Object:
-    labels = {"app": "a"}
-    return {
-        "metadata": {"name": name, "labels": labels},
-        "spec": {"containers": [{"name": "c", "image": "a:1"}], **spec},
-    }
+from tests.component.apiserver.registry.registry_api import Api, pod, run
 
 
 def binding(name: str, node: str) -> Object:
     return {"metadata": {"name": name}, "target": {"kind": "Node", "name": node}}
-
-
-async def run(api: Api, name: str) -> None:
-    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
-    await api.patch("pods", name, {"status": status}, subresource="status")
 
 
 async def test_pod_can_be_bound_only_once(api: Api) -> None:

@@ -23,7 +23,7 @@ from control_plane.services.backup import source
 from kubeforge.operations import credential_renewal
 from tests import dataset
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.component.apiserver.storage.test_encryption_at_rest import etcd_flags, key_config, write_config
+from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
 from tests.component.conftest import Etcd
 
 SCALE = os.environ.get("KUBEFORGE_DATASET_SCALE")

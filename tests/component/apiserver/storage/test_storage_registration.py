@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Backend, Store, WatchEnded
-from tests.component.apiserver.storage.test_storage_store import (
+from tests.component.apiserver.storage.stores import (
     attributes,
     backend,
     make_backend,

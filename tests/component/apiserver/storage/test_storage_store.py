@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping
-from pathlib import Path
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
@@ -15,61 +14,17 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import cache, factory
 from control_plane.apiserver.storage.interface import Backend, Entry, Event, KeyExists, Store
+from tests.component.apiserver.storage.stores import attributes, names, running_store, set_spec_field
+from tests.component.apiserver.storage.stores import backend as backend
+from tests.component.apiserver.storage.stores import make_backend as make_backend
+from tests.component.apiserver.storage.stores import store as store
 
 Made = tuple[Backend, Store]
-
-
-def attributes(obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
-    return obj["metadata"].get("labels") or {}, {"spec.nodeName": (obj.get("spec") or {}).get("nodeName", "")}
 
 
 def pod(name: str, namespace: str = "default", **spec: Any) -> Object:
     metadata = {"name": name, "namespace": namespace, "uid": f"uid-{name}", "resourceVersion": "77"}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
-
-
-def set_spec_field(field: str, text: str) -> Callable[[Object | None, int], Any]:
-    async def transform(obj: Object | None, revision: int) -> Object:
-        assert obj is not None
-        return {**obj, "spec": {**obj["spec"], field: text}}
-
-    return transform
-
-
-@pytest.fixture(params=["sqlite", "etcd"])
-def make_backend(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[], Backend]:
-    if request.param == "sqlite":
-        return lambda: factory.create_backend(datastore_url=f"sqlite://{tmp_path}/store.db")
-    etcd = request.getfixturevalue("etcd")
-    pki = etcd.pki
-    return lambda: factory.create_backend(etcd.endpoints, pki.cafile, pki.certfile, pki.keyfile)
-
-
-@contextlib.asynccontextmanager
-async def running_store(backend: Backend) -> AsyncIterator[Store]:
-    store = factory.create_store(backend)
-    store.register("pods", attributes, namespaced=True)
-    store.register("minions", attributes, namespaced=False)
-    await store.start()
-    try:
-        yield store
-    finally:
-        await store.close()
-
-
-@pytest.fixture
-async def backend(make_backend: Callable[[], Backend]) -> Backend:
-    return make_backend()
-
-
-@pytest.fixture
-async def store(backend: Backend) -> AsyncIterator[Store]:
-    async with running_store(backend) as store:
-        yield store
-
-
-def names(entries: Any) -> list[str]:
-    return [f"{entry.namespace}/{entry.name}" for entry in entries]
 
 
 async def test_watch_cache_reflects_write_as_soon_as_it_returns(store: Store) -> None:

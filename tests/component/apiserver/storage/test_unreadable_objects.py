@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.component.apiserver.storage.test_encryption_at_rest import etcd_flags, key_config, write_config
+from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
 from tests.component.conftest import Etcd
 from tests.waiting import eventually
 

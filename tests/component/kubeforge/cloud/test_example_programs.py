@@ -16,20 +16,20 @@ from kubeforge.config import cloud
 from kubeforge.stages.provision.local import keys
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.gcp_world import PROJECT
-from tests.component.kubeforge.cloud import test_aws_stack
-from tests.component.kubeforge.cloud.test_aws_stack import (
-    AdminHost,
-    operator,  # noqa: F401  (a fixture)
-)
-from tests.component.kubeforge.cloud.test_gcp_and_azure_stacks import (
+from tests.component.kubeforge.cloud import aws_admin_host
+from tests.component.kubeforge.cloud.accounts import (
     SUBSCRIPTION,
     Account,
     azure,  # noqa: F401  (a fixture)
     gcp,  # noqa: F401  (a fixture)
 )
+from tests.component.kubeforge.cloud.aws_admin_host import (
+    AdminHost,
+    operator,  # noqa: F401  (a fixture)
+)
 
 #: Modules of the SDKs warn of their own old names when they are loaded, at their first use.
-pytestmark = [*test_aws_stack.pytestmark, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+pytestmark = [*aws_admin_host.pytestmark, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 EXAMPLES = Path(__file__).parents[4] / "examples"
 
 

@@ -17,15 +17,15 @@ from pathlib import Path
 import pytest
 
 from tests.component.kubeforge.cloud import conftest, plugin
-from tests.component.kubeforge.cloud.test_aws_stack import (
-    AdminHost,
-    operator,  # noqa: F401  (a fixture)
-    pytestmark,  # noqa: F401  (of this module too)
-)
-from tests.component.kubeforge.cloud.test_gcp_and_azure_stacks import (
+from tests.component.kubeforge.cloud.accounts import (
     Account,
     azure,  # noqa: F401  (a fixture)
     gcp,  # noqa: F401  (a fixture)
+)
+from tests.component.kubeforge.cloud.aws_admin_host import (
+    AdminHost,
+    operator,  # noqa: F401  (a fixture)
+    pytestmark,  # noqa: F401  (of this module too)
 )
 
 FAILED, INTERRUPTED = 5, 130

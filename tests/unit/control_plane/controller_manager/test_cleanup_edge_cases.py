@@ -23,10 +23,10 @@ from control_plane.controller_manager.node import device_taints
 from control_plane.controller_manager.policy.disruption import DisruptionController
 from control_plane.controller_manager.volume.ephemeral import EphemeralVolumeController
 from control_plane.controller_manager.workload import resource_claims
-from tests.unit.control_plane.controller_manager import test_kcm_device_taints as tainted
-from tests.unit.control_plane.controller_manager import test_kcm_resource_claims as claims
-from tests.unit.control_plane.controller_manager.test_kcm_garbage_collector import Cluster, owner_reference
-from tests.unit.control_plane.controller_manager.test_kcm_lifecycle import BOOKS, WorldWithAggregatedApi, pod
+from tests.unit.control_plane.controller_manager import claim_objects as claims
+from tests.unit.control_plane.controller_manager import tainted_devices as tainted
+from tests.unit.control_plane.controller_manager.aggregated_api import BOOKS, WorldWithAggregatedApi, pod
+from tests.unit.control_plane.controller_manager.garbage_cluster import Cluster, owner_reference
 from tests.unit.control_plane.controller_manager.world import World
 
 TERMINATING = {"name": "ns", "namespace": "", "deletionTimestamp": "2026-01-01T00:00:00Z"}

@@ -8,7 +8,7 @@ from control_plane.api.meta import Object, ObjectKey, name_of
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.pod_events import PodEvents
 from control_plane.lib.clock import FakeClock
-from tests.unit.control_plane.controller_manager.test_kcm_ownership import World, owner, pod
+from tests.unit.control_plane.controller_manager.pod_owners import World, owner, pod
 
 WEB, BLUE = ObjectKey("ns", "web"), ObjectKey("ns", "blue")
 GONE = {"deletionTimestamp": "2026-01-01T00:00:00Z"}

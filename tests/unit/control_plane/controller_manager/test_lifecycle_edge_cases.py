@@ -25,9 +25,9 @@ from control_plane.controller_manager.lifecycle.garbage_graph import FOREGROUND
 from control_plane.controller_manager.lifecycle.namespace import NamespaceController
 from control_plane.controller_manager.lifecycle.pod_gc import PodGcController
 from control_plane.controller_manager.policy import disruption
-from tests.unit.control_plane.controller_manager.autoscaling.test_hpa_controller import ExternalMetricWorld
-from tests.unit.control_plane.controller_manager.test_kcm_garbage_collector import Cluster, owner_reference
-from tests.unit.control_plane.controller_manager.test_kcm_lifecycle import WorldWithAggregatedApi, pod
+from tests.unit.control_plane.controller_manager.aggregated_api import WorldWithAggregatedApi, pod
+from tests.unit.control_plane.controller_manager.autoscaling.external_metrics import ExternalMetricWorld
+from tests.unit.control_plane.controller_manager.garbage_cluster import Cluster, owner_reference
 from tests.unit.control_plane.controller_manager.world import World
 
 LONG_AGO = "2000-01-01T00:00:00Z"

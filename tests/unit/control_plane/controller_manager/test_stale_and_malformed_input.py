@@ -36,19 +36,19 @@ from control_plane.controller_manager.workload import (
     statefulset_plan,
 )
 from control_plane.controller_manager.workload.replicaset import ReplicaSetController, replica_set_status
-from tests.unit.control_plane.controller_manager import test_kcm_device_taints as device_taints
-from tests.unit.control_plane.controller_manager import test_kcm_garbage_collector as garbage
-from tests.unit.control_plane.controller_manager.test_access_edge_cases import csr
-from tests.unit.control_plane.controller_manager.test_kcm_deployments import deployment, replica_set
-from tests.unit.control_plane.controller_manager.test_kcm_jobs import NOW, job, pod
-from tests.unit.control_plane.controller_manager.test_kcm_slice_plan import (
+from tests.unit.control_plane.controller_manager import garbage_cluster as garbage
+from tests.unit.control_plane.controller_manager import tainted_devices as device_taints
+from tests.unit.control_plane.controller_manager.app_objects import deployment, replica_set
+from tests.unit.control_plane.controller_manager.job_objects import NOW, job, pod
+from tests.unit.control_plane.controller_manager.signing_requests import csr
+from tests.unit.control_plane.controller_manager.slice_objects import (
     SERVICE,
     WEB,
     endpoint_slice,
     endpoints,
     summarize_plan,
 )
-from tests.unit.control_plane.controller_manager.test_volume_corner_cases import (
+from tests.unit.control_plane.controller_manager.volume_objects import (
     event_messages,
     pvc,
     world_with,

@@ -10,7 +10,7 @@ from control_plane.api.errors import not_found
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES
 from control_plane.scheduler.pod_info import parse, slim_pod
 from tests.unit.control_plane.scheduler.cluster import NOWHERE, Cluster, running_scheduler
-from tests.unit.control_plane.scheduler.test_scheduler_volumes import CLASS, ZONE, claim, volume
+from tests.unit.control_plane.scheduler.volume_objects import CLASS, ZONE, claim, volume
 
 WITH_PVC: dict[str, Any] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}
 

@@ -17,7 +17,7 @@ from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from control_plane.scheduler.scores import best_scoring_row, run_scores
-from tests.unit.control_plane.scheduler.test_scheduler_vectorized_plugins import make_node, make_pod
+from tests.unit.control_plane.scheduler.random_objects import make_node, make_pod
 
 PROFILES = (
     Profile(),

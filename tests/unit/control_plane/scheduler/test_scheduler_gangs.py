@@ -6,21 +6,9 @@ from typing import Any
 
 import pytest
 
-from control_plane.api.meta import Object, get_condition
 from control_plane.api.resources import POD_GROUPS
 from tests.unit.control_plane.scheduler.cluster import Cluster, running_scheduler
-
-
-def add_gang_member(cluster: Cluster, name: str, group: str = "g", **spec: Any) -> None:
-    cluster.pod(name, schedulingGroup={"podGroupName": group}, **spec)
-
-
-def pod_group_condition(cluster: Cluster, group: str = "g") -> Object:
-    return get_condition(cluster.objects["podgroups", "d", group], "PodGroupInitiallyScheduled") or {}
-
-
-async def scheduled_nodes(cluster: Cluster, *names: str) -> list[str]:
-    return [await cluster.scheduled_node(name) for name in names]
+from tests.unit.control_plane.scheduler.gangs import add_gang_member, pod_group_condition, scheduled_nodes
 
 
 async def test_gang_waits_for_pod_group_and_min_count() -> None:

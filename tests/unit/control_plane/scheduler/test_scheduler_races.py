@@ -10,12 +10,12 @@ from control_plane.api.resources import POD_GROUPS, PODS
 from control_plane.lib.clock import FakeClock
 from control_plane.scheduler.queue import SchedulingQueue
 from tests.unit.control_plane.scheduler.cluster import Cluster, running_scheduler
-from tests.unit.control_plane.scheduler.test_scheduler_gangs import (
+from tests.unit.control_plane.scheduler.gangs import (
     add_gang_member,
     pod_group_condition,
     scheduled_nodes,
 )
-from tests.unit.control_plane.scheduler.test_scheduler_queue import pod_info, pop_and_reject, pop_name
+from tests.unit.control_plane.scheduler.queued_pods import pod_info, pop_and_reject, pop_name
 
 SLOW = {"terminationGracePeriodSeconds": 30}
 

@@ -12,33 +12,10 @@ from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from control_plane.scheduler.volumes import Volumes, plan_for_node
+from tests.unit.control_plane.scheduler.volume_objects import CLASS, ZONE, Object, claim, volume
 
-Object = dict[str, Any]
-ZONE = "topology.kubernetes.io/zone"
 BETA_ZONE = "failure-domain.beta.kubernetes.io/zone"
 REGION = "topology.kubernetes.io/region"
-CLASS: Object = {
-    "metadata": {"name": "sc"},
-    "provisioner": "d.io",
-    "volumeBindingMode": "WaitForFirstConsumer",
-}
-
-
-def claim(name: str, size: str, volume: str = "") -> Object:
-    annotations = {"pv.kubernetes.io/bind-completed": "yes"} if volume else {}
-    spec: Object = {"storageClassName": "sc", "resources": {"requests": {"storage": size}}}
-    return {
-        "metadata": {"name": name, "namespace": "ns", "uid": name, "annotations": annotations},
-        "spec": {**spec, "accessModes": ["ReadWriteOnce"], "volumeName": volume},
-    }
-
-
-def volume(name: str, size: str, zone: str = "", **labels: str) -> Object:
-    spec: Object = {"storageClassName": "sc", "capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"]}
-    if zone:
-        terms = [{"matchExpressions": [{"key": ZONE, "operator": "In", "values": [zone]}]}]
-        spec["nodeAffinity"] = {"required": {"nodeSelectorTerms": terms}}
-    return {"metadata": {"name": name, "labels": labels}, "spec": spec, "status": {"phase": "Available"}}
 
 
 def pod(*claims: str) -> PodInfo:

@@ -17,7 +17,7 @@ from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
-from tests.unit.kubeforge.test_inventory import host_group_yaml, write
+from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 NOW = datetime.datetime(2030, 1, 2, tzinfo=datetime.UTC)
 YESTERDAY = NOW - datetime.timedelta(days=1)

@@ -9,7 +9,7 @@ import pytest
 from pulumi.runtime import mocks
 
 from kubeforge.pulumi import bastion
-from tests.unit.kubeforge.pulumi import test_aws, test_azure, test_gcp
+from tests.unit.kubeforge.pulumi import aws_graph, azure_graph, gcp_graph
 
 Ignored = dict[tuple[str, str], set[str]]
 
@@ -29,7 +29,7 @@ def ignored_changes(monkeypatch: pytest.MonkeyPatch) -> Ignored:
 
 
 def test_gcp_instances_ignore_changes_to_attached_disks(ignored_changes: Ignored) -> None:
-    machines = test_gcp.build_graph().resources_of_kind("Instance")
+    machines = gcp_graph.build_graph().resources_of_kind("Instance")
     assert "prod-bastion" in machines
     for name, machine in machines.items():
         assert "attachedDisks" in ignored_changes["Instance", name]
@@ -39,7 +39,7 @@ def test_gcp_instances_ignore_changes_to_attached_disks(ignored_changes: Ignored
 
 
 def test_azure_ignores_changes_to_disks_routes_and_security_rules(ignored_changes: Ignored) -> None:
-    machines = test_azure.build_graph().resources_of_kind("VirtualMachine")
+    machines = azure_graph.build_graph().resources_of_kind("VirtualMachine")
     for name, machine in machines.items():
         assert {"storageProfile.dataDisks", "osProfile.customData"} <= ignored_changes["VirtualMachine", name]
         script = base64.b64decode(machine["osProfile"].get("customData", "")).decode()
@@ -51,14 +51,14 @@ def test_azure_ignores_changes_to_disks_routes_and_security_rules(ignored_change
 
 def test_debian_release_change_does_not_replace_existing_machines(ignored_changes: Ignored) -> None:
     assert (
-        test_aws.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["ami"]
+        aws_graph.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["ami"]
         == "debian-13-amd64-*"
     )
     assert "ami" in ignored_changes["Instance", "prod-cp1"]
-    disk = test_gcp.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["bootDisk"]
+    disk = gcp_graph.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["bootDisk"]
     assert disk["initializeParams"]["image"] == "image:debian-13"
     assert "bootDisk.initializeParams.image" in ignored_changes["Instance", "prod-cp1"]
-    storage = test_azure.build_graph(debian_release=13).resources_of_kind("VirtualMachine")["prod-cp1"][
+    storage = azure_graph.build_graph(debian_release=13).resources_of_kind("VirtualMachine")["prod-cp1"][
         "storageProfile"
     ]
     assert (storage["imageReference"]["offer"], storage["imageReference"]["sku"]) == ("debian-13", "13-gen2")

@@ -92,3 +92,11 @@ def admission_attributes(
         object=obj,
         old_object=old,
     )
+
+
+KUBELET = UserInfo("system:node:n1", groups=("system:nodes",))
+
+
+def pod(name: str = "web", **spec: Any) -> dict[str, Any]:
+    spec.setdefault("containers", [{"name": "c", "image": "i"}])
+    return {"metadata": {"name": name, "namespace": "shop"}, "spec": spec}

@@ -16,15 +16,9 @@ from control_plane.apiserver.authorization.bootstrap_policy.tables import (
     policy_rule,
 )
 from control_plane.apiserver.request import UserInfo
-from tests.unit.control_plane.apiserver.admission.chain_server import Server
+from tests.unit.control_plane.apiserver.admission.chain_server import KUBELET, Server, pod
 
-KUBELET = UserInfo("system:node:n1", groups=("system:nodes",))
 JANE = UserInfo("jane")
-
-
-def pod(name: str = "web", **spec: Any) -> dict[str, Any]:
-    spec.setdefault("containers", [{"name": "c", "image": "i"}])
-    return {"metadata": {"name": name, "namespace": "shop"}, "spec": spec}
 
 
 async def test_pod_gets_service_account_token_priority_and_tolerations(server: Server) -> None:

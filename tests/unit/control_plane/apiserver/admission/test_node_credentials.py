@@ -8,8 +8,7 @@ import pytest
 
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.authorization import node_graph
-from tests.unit.control_plane.apiserver.admission.chain_server import Server
-from tests.unit.control_plane.apiserver.admission.test_chain import KUBELET, pod
+from tests.unit.control_plane.apiserver.admission.chain_server import KUBELET, Server, pod
 
 
 def projected_volume(source: dict[str, Any]) -> dict[str, Any]:

@@ -14,8 +14,12 @@ from control_plane.apiserver.admission import objects
 from control_plane.apiserver.admission.plugins import node_restriction, pod_toleration_restriction
 from control_plane.apiserver.authorization import interface, node_graph, rbac
 from control_plane.apiserver.request import UserInfo
-from tests.unit.control_plane.apiserver.admission.chain_server import Server, admission_attributes
-from tests.unit.control_plane.apiserver.admission.test_chain import KUBELET, pod
+from tests.unit.control_plane.apiserver.admission.chain_server import (
+    KUBELET,
+    Server,
+    admission_attributes,
+    pod,
+)
 
 JANE = UserInfo("jane")
 SCHEDULING = "scheduling.k8s.io"

@@ -4,96 +4,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import rsa
 from prometheus_client import REGISTRY
 
 from control_plane.apiserver.authentication import x509 as client
 from control_plane.apiserver.authentication.interface import Credentials, PeerCertificate
 from control_plane.lib.tls import chain_verification
-
-NOW = datetime(2027, 1, 1, tzinfo=UTC)
-DER = serialization.Encoding.DER
-ADMIN = x509.Name(
-    [
-        x509.NameAttribute(NameOID.ORGANIZATION_NAME, "system:masters"),
-        x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes-admin"),
-    ]
+from tests.unit.control_plane.apiserver.authentication.certificate_signers import (
+    ADMIN,
+    CLIENT,
+    DER,
+    ROOT,
+    SERVER,
+    Clock,
+    Signer,
+    load_ca_bundle,
+    x509_name,
 )
-CLIENT, SERVER = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
 
-
-def _x509_name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
-
-
-class Signer:
-    """A key with a name, and perhaps a certificate that says it is a CA."""
-
-    def __init__(self, name: x509.Name, above: Signer | None = None, **options: Any) -> None:
-        self.name = name
-        self.key = options.pop("key", None) or ec.generate_private_key(ec.SECP256R1())
-        options.setdefault("ca", True)
-        options.setdefault("usages", ())
-        self.certificate = (above or self).sign(name, key=self.key, **options)
-
-    @property
-    def der(self) -> bytes:
-        return self.certificate.public_bytes(DER)
-
-    def sign(
-        self,
-        subject: x509.Name = ADMIN,
-        *,
-        key: Any = None,
-        ca: bool | None = False,
-        path_length: int | None = None,
-        usages: tuple[x509.ObjectIdentifier, ...] = (CLIENT,),
-        begins: timedelta = timedelta(days=-1),
-        lasts: timedelta = timedelta(days=1),
-        digest: Any = None,
-        extensions: tuple[tuple[x509.ExtensionType, bool], ...] = (),
-    ) -> x509.Certificate:
-        key = key or ec.generate_private_key(ec.SECP256R1())
-        builder = x509.CertificateBuilder().subject_name(subject).issuer_name(self.name)
-        builder = builder.public_key(key.public_key()).serial_number(x509.random_serial_number())
-        builder = builder.not_valid_before(NOW + begins).not_valid_after(NOW + lasts)
-        if ca is not None:
-            builder = builder.add_extension(x509.BasicConstraints(ca, path_length if ca else None), True)
-        if usages:
-            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
-        for extension, critical in extensions:
-            builder = builder.add_extension(extension, critical)
-        return builder.sign(self.key, digest or hashes.SHA256())
-
-
-ROOT = Signer(_x509_name("kubernetes"))
 _CONSTRAINED = x509.NameConstraints([x509.DNSName("example.com")], None)
 _UNHEARD_OF = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.3.6.1.4.1.99999.1"), b"\x05\x00")
 _NO_SIGNING = x509.KeyUsage(True, *(False,) * 8)
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.now = NOW
-
-    def __call__(self) -> float:
-        return self.now.timestamp()
-
-
-def load_ca_bundle(
-    path: Path, *roots: Signer, clock: Clock | None = None
-) -> chain_verification.CertificateAuthorities:
-    file = path / "ca.crt"
-    file.write_bytes(b"".join(root.certificate.public_bytes(serialization.Encoding.PEM) for root in roots))
-    return chain_verification.CertificateAuthorities(str(file), clock or Clock())
 
 
 def peer_certificate(leaf: x509.Certificate, *chain: Signer) -> PeerCertificate:
@@ -101,7 +39,7 @@ def peer_certificate(leaf: x509.Certificate, *chain: Signer) -> PeerCertificate:
 
 
 def _intermediate_ca(parent: Signer, **options: Any) -> Signer:
-    return Signer(_x509_name("intermediate"), parent, **options)
+    return Signer(x509_name("intermediate"), parent, **options)
 
 
 def _leaf_signed_by_chain(*chain: Signer) -> PeerCertificate:
@@ -124,21 +62,21 @@ def _tampered_certificate() -> PeerCertificate:
 
 def _certificate_with_changed_subject() -> PeerCertificate:
     """A genuine certificate whose subject was changed after it was signed."""
-    der = ROOT.sign(_x509_name("mallory-a-user-01")).public_bytes(DER)
+    der = ROOT.sign(x509_name("mallory-a-user-01")).public_bytes(DER)
     return PeerCertificate(der.replace(b"mallory-a-user-01", b"kubernetes-admin1"))
 
 
 def _certificate_signed_by_leaf() -> PeerCertificate:
     """A chain in which one client's key signs another client's certificate."""
-    user = Signer(_x509_name("user"), ROOT, ca=False, usages=(CLIENT,))
+    user = Signer(x509_name("user"), ROOT, ca=False, usages=(CLIENT,))
     return peer_certificate(user.sign(), user)
 
 
 def _cyclic_chain() -> PeerCertificate:
     """Two certificates that sign each other."""
-    first = Signer(_x509_name("one"))
-    second = Signer(_x509_name("two"), first)
-    cross_signed = Signer(_x509_name("one"), second, key=first.key)
+    first = Signer(x509_name("one"))
+    second = Signer(x509_name("two"), first)
+    cross_signed = Signer(x509_name("one"), second, key=first.key)
     return peer_certificate(second.sign(), second, cross_signed, first, second, cross_signed)
 
 
@@ -151,7 +89,7 @@ FORGERIES: dict[str, Callable[[], PeerCertificate]] = {
     "a CA of the same subject with another key": lambda: peer_certificate(Signer(ROOT.name).sign()),
     "the same, sending itself along": lambda: _leaf_signed_by_chain(Signer(ROOT.name)),
     "a stranger's whole chain": lambda: _leaf_signed_by_chain(
-        _intermediate_ca(strange := Signer(_x509_name("stranger"))), strange
+        _intermediate_ca(strange := Signer(x509_name("stranger"))), strange
     ),
     "changed signature": _tampered_certificate,
     "changed subject": _certificate_with_changed_subject,
@@ -197,7 +135,7 @@ def test_forged_or_invalid_client_certificate_is_rejected(tmp_path: Path, case: 
         pytest.param(lambda: peer_certificate(ROOT.sign()), id="issued by the CA"),
         pytest.param(lambda: peer_certificate(ROOT.sign(usages=())), id="without usages"),
         pytest.param(
-            lambda: peer_certificate(ROOT.sign(), Signer(_x509_name("other"))),
+            lambda: peer_certificate(ROOT.sign(), Signer(x509_name("other"))),
             id="with another CA sent along",
         ),
         pytest.param(lambda: _leaf_signed_by_chain(_intermediate_ca(ROOT)), id="through an intermediate"),
@@ -246,7 +184,7 @@ def test_replacing_ca_invalidates_cached_certificates(tmp_path: Path) -> None:
     ca_bundle = load_ca_bundle(tmp_path, ROOT, clock=clock)
     presented = peer_certificate(ROOT.sign())
     ca_bundle.verify(presented)
-    successor = Signer(_x509_name("kubernetes"))
+    successor = Signer(x509_name("kubernetes"))
     load_ca_bundle(tmp_path, successor)
     clock.now += timedelta(seconds=chain_verification.RELOAD_INTERVAL)
     assert ca_bundle.verify(peer_certificate(successor.sign())).common_name == "kubernetes-admin"

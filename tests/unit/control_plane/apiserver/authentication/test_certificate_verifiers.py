@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from control_plane.api import certificate_names
 from control_plane.lib.tls.peer_certificate import PeerCertificate
-from tests.unit.control_plane.apiserver.authentication.test_certificate_chains import (
+from tests.unit.control_plane.apiserver.authentication.certificate_signers import (
     ADMIN,
     CLIENT,
     DER,

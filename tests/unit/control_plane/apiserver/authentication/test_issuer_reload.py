@@ -13,7 +13,7 @@ from prometheus_client import REGISTRY
 
 from control_plane.apiserver.authentication import jwt_authenticators, provider_requests
 from control_plane.component_base import config_reload, config_reload_metrics
-from tests.unit.control_plane.apiserver.authentication.test_openid import ISSUER, Fetcher, jwk, token
+from tests.unit.control_plane.apiserver.authentication.openid_issuer import ISSUER, Fetcher, jwk, token
 from tests.waiting import wait_until
 
 _RELOADS = "apiserver_authentication_config_controller_automatic_reloads_total"

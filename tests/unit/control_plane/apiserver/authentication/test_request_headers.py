@@ -12,7 +12,7 @@ import pytest
 from control_plane.apiserver.authentication import factory, interface
 from control_plane.apiserver.bootstrap import authentication_info
 from control_plane.apiserver.request import UserInfo
-from tests.unit.control_plane.apiserver.authentication.test_credentials import NOW, Authority, Setup
+from tests.unit.control_plane.apiserver.authentication.authenticator_setup import NOW, Authority, Setup
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 

@@ -11,7 +11,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import DEPLOYMENTS, EVENTS, HORIZONTAL_POD_AUTOSCALERS
 from control_plane.controller_manager.autoscaling import replicas
 from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
-from tests.unit.control_plane.controller_manager.autoscaling.test_hpa_controller import ExternalMetricWorld
+from tests.unit.control_plane.controller_manager.autoscaling.external_metrics import ExternalMetricWorld
 
 TARGET = {"type": "AverageValue", "averageValue": "1"}
 SERVICE = {"apiVersion": "v1", "kind": "Service", "name": "web"}

@@ -13,7 +13,7 @@ from control_plane.lib.gateway.model import Plan, Route, Site
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import haproxy_config
 from tests import gateways
-from tests.unit.control_plane.lib.gateway.test_ingress_plan import (
+from tests.unit.control_plane.lib.gateway.ingresses import (
     ingress_path,
     ingress_rule,
     make_ingress,

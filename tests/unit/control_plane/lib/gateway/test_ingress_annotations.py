@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.control_plane.lib.gateway.test_ingress_plan import (
+from tests.unit.control_plane.lib.gateway.ingresses import (
     ingress_path,
     ingress_rule,
     make_ingress,

@@ -15,7 +15,7 @@ from control_plane.lib.gateway.model import Endpoint
 from control_plane.lib.gateway.nginx import htpasswd
 from control_plane.lib.gateway.nginx.options import PREFIX
 from control_plane.node.gateway import haproxy_config
-from tests.unit.control_plane.lib.gateway.test_ingress_plan import (
+from tests.unit.control_plane.lib.gateway.ingresses import (
     ingress_path,
     ingress_rule,
     make_ingress,

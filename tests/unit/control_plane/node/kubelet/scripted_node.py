@@ -20,7 +20,7 @@ from control_plane.node.kubelet.cri.client import RuntimeClient
 from control_plane.node.kubelet.pods import manager
 from tests.parity.kubelet.runtime import PodRecord, Runtime
 from tests.parity.kubelet.scenarios import Scenario, container
-from tests.unit.control_plane.node.kubelet.test_assembly import make_host
+from tests.unit.control_plane.node.kubelet.fake_host import make_host
 
 
 class Node:

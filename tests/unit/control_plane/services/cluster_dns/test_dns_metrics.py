@@ -4,7 +4,7 @@ import dns.message
 from prometheus_client import CollectorRegistry
 
 from control_plane.lib.clock import FakeClock
-from tests.unit.control_plane.services.cluster_dns.test_dns_packets import Upstream, responder
+from tests.unit.control_plane.services.cluster_dns.responders import Upstream, responder
 
 
 def query(name, kind="A"):

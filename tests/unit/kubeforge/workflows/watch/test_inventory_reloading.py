@@ -16,7 +16,7 @@ from kubeforge.stages.pki import expiry_report
 from kubeforge.state import local as states
 from kubeforge.workflows.watch import certificate_expiry, git_checkout, observations, pools, unit
 from kubeforge.workflows.watch.backoff import MAX_DELAY, MessageDeduplicator, RetrySchedule
-from tests.unit.kubeforge.test_inventory import write
+from tests.unit.kubeforge.inventories import write
 
 
 def test_backoff_doubles_until_success_resets_it() -> None:

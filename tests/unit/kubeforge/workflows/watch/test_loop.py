@@ -18,7 +18,7 @@ from kubeforge.inventory import load, members, model
 from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
 from kubeforge.workflows.watch import loop, observations, repair_policy
-from tests.unit.kubeforge.test_inventory import host_group_yaml, write
+from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 HOSTS = """control_plane: {hosts: {cp1: {ansible_host: 192.0.2.11}}}
 workers: {hosts: {w1: {ansible_host: 192.0.2.21}}}"""

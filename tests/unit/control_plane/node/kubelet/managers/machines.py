@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 from control_plane.node.kubelet.managers.topology import Cpu, Node, Topology
@@ -40,3 +41,9 @@ def container(name: str, cpu: str = "", memory: str = "", **extra: Any) -> dict[
 def pod(uid: str, *containers: dict[str, Any], init: tuple[dict[str, Any], ...] = ()) -> dict[str, Any]:
     spec = {"containers": list(containers), "initContainers": list(init)}
     return {"metadata": {"name": uid, "namespace": "default", "uid": uid}, "spec": spec}
+
+
+def write(root: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{text}\n")

@@ -11,8 +11,8 @@ import pytest
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import checkpoint, memory_manager
 from control_plane.node.kubelet.managers.errors import StateMismatch
+from tests.unit.control_plane.node.kubelet.managers.cpu_managers import allocate_cpus, make_cpu_manager
 from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, SINGLE, container, pod
-from tests.unit.control_plane.node.kubelet.managers.test_cpus import allocate_cpus, make_cpu_manager
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,7 @@ from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStat
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.managers import device_hints
 from control_plane.node.kubelet.managers.placement import ManagedPlacement
-from tests.unit.control_plane.node.kubelet.managers.machines import container, pod
-from tests.unit.control_plane.node.kubelet.managers.test_topology import write
+from tests.unit.control_plane.node.kubelet.managers.machines import container, pod, write
 
 RESERVED = {"cpu": "500m", "memory": "1Mi"}
 HEAD = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}

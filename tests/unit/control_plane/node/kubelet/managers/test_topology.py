@@ -6,12 +6,7 @@ from pathlib import Path
 
 from control_plane.node.kubelet.managers import topology
 from control_plane.node.kubelet.managers.topology import Cpu, Node
-
-
-def write(root: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(f"{text}\n")
+from tests.unit.control_plane.node.kubelet.managers.machines import write
 
 
 def test_topology_reads_two_numa_nodes_with_offline_hyperthread(tmp_path: Path) -> None:

@@ -1,0 +1,39 @@
+"""Builds NetworkPolicies and pods, and compiles their rules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from control_plane.node.network.policy.policies import compile_policies
+
+
+def policy(name: str = "p", namespace: str = "shop", **spec: Any) -> dict[str, Any]:
+    return {"metadata": {"name": name, "namespace": namespace}, "spec": {"podSelector": {}, **spec}}
+
+
+def pod(
+    namespace: str = "shop", labels: dict[str, str] | None = None, *containers: dict[str, Any], **spec: Any
+) -> dict[str, Any]:
+    return {
+        "metadata": {"name": "x", "namespace": namespace, "labels": labels or {}},
+        "spec": {"containers": list(containers), **spec},
+        "status": {"phase": "Running", "podIP": "10.244.1.5"},
+    }
+
+
+def compiled_rules(direction: str, **spec: Any) -> tuple[str, ...]:
+    """The rules compiled from a one-rule policy, without DNS rules, with selectors for set names."""
+    compiled = compile_policies([policy(**spec)])
+    (chain,) = [rules for name, rules in compiled.ruleset.chains.items() if name.startswith(direction)]
+    names = {
+        selection.nft_set_name: f"{selection.namespace}/{selection.namespaces}/{selection.pods}"
+        for selection in compiled.selections
+    }
+    result = []
+    for rule in chain:
+        if "@dns-" in rule:
+            continue
+        for name, text in names.items():
+            rule = rule.replace(name, text)
+        result.append(rule)
+    return tuple(result)

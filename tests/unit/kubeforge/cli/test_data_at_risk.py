@@ -1,0 +1,101 @@
+"""Commands name the volumes and backups they would destroy, and report no damaged backup as saved."""
+
+import contextlib
+import os
+import sqlite3
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kubeforge.cli import common, down, main, rotate
+from kubeforge.inventory import load
+from kubeforge.operations.backup import keyless_backups, restore_preparation
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.membership import lost_volumes
+from kubeforge.stages.builtin_objects import volume_losses
+from kubeforge.stages.converge import stage as converge
+from kubeforge.state import local as states
+from kubeforge.state import run_logs
+from tests.unit.kubeforge.cli.cluster_with_volumes import VOLUMES
+from tests.unit.kubeforge.cli.cluster_with_volumes import cluster as cluster
+
+SINGLE = Path(__file__).parents[4] / "inventories/single.yml"
+
+
+def test_volumes_at_risk_of_data_loss_are_selected_by_node_and_cloud():
+    def names(nodes, **options):
+        return [pv.name for pv in volume_losses.volumes_at_risk(VOLUMES, nodes, **options)]
+
+    assert names(["w2"]) == ["pvc-cache"]
+    assert names(None) == ["pvc-db", "pvc-cache"]
+    assert names(None, cloud=True) == ["pvc-disk", "pvc-db", "pvc-cache"]
+
+
+@pytest.mark.parametrize("command", [["remove", "node1"], ["down"]])
+def test_pvcs_at_risk_are_listed_before_confirmation_prompt(cluster, command, monkeypatch, capsys):
+    printed = []
+    monkeypatch.setattr("typer.confirm", lambda prompt: printed.append(capsys.readouterr().out))
+    assert main.run([*command, "-i", str(cluster[0].path)]) == 130
+    assert "PVC shop/db (1Gi) on node1" in printed[0]
+
+
+def test_down_keeps_encryption_key_of_saved_snapshot(cluster, monkeypatch, capsys):
+    inventory, state = cluster
+    monkeypatch.setattr(down, "_clean", lambda *arguments: None)
+    monkeypatch.setattr(common, "working", lambda *arguments, **options: contextlib.nullcontext())
+    assert main.run(["down", "--yes", "-i", str(inventory.path)]) == 0
+    (key,) = state.root.parent.glob("shop.encryption-*.yaml")
+    assert (key.read_text(), key.stat().st_mode & 0o777) == ("content of encryption.yaml", 0o600)
+    assert f"--keys {key}" in capsys.readouterr().out
+    assert not state.exists()
+
+
+def test_key_rotation_lists_backups_that_need_old_key(cluster, tmp_path, capsys):
+    inventory, state = cluster
+    keyless_backups.record_backup(state, tmp_path / "monday.tar")
+    states.write_atomic(state.backups_dir / "before-upgrade-1.db", "a backup without keys")
+    rotate._confirm_unreadable_backups(inventory, state, yes=True)
+    printed = capsys.readouterr().out
+    assert "monday.tar" in printed and "before-upgrade-1.db" in printed and "unreadable" in printed
+
+
+def test_up_warns_about_local_volumes_lost_with_replaced_machine(cluster, monkeypatch):
+    inventory, state = cluster
+    (warning,) = lost_volumes.lost_volume_warnings(inventory, state, {"node1"})
+    assert "node1 is a new machine" in warning and "PVC shop/db" in warning
+    monkeypatch.setattr(lost_volumes, "_volume_names", lambda *arguments: ["pvc-db"])
+    assert list(lost_volumes.lost_volume_warnings(inventory, state, {"node1"})) == []
+
+
+def test_a_damaged_download_is_not_saved_as_a_backup(tmp_path, monkeypatch):
+    intact = tmp_path / "good.db"
+    with contextlib.closing(sqlite3.connect(intact)) as database, database:
+        database.execute("CREATE TABLE changes (revision INTEGER, key TEXT, value BLOB, deleted INTEGER)")
+        database.execute("INSERT INTO changes VALUES (1, '/registry/a', x'7b7d', 0)")
+
+    def save(prefix):
+        def fake_playbook(*positional, arguments, **options):
+            Path(yaml.safe_load(arguments[1])["kubeforge_data_file"]).write_bytes(
+                prefix + intact.read_bytes()
+            )
+
+        monkeypatch.setattr(converge, "play", fake_playbook)
+        datastore.save(load.load(SINGLE), states.ClusterState(tmp_path), tmp_path / "b.tar", lambda *_: None)
+
+    with pytest.raises(restore_preparation.InvalidBackup):
+        save(b"Hello from the login\n")
+    assert list(tmp_path.iterdir()) == [intact]
+    save(b"")
+    restore_preparation.verify_backup(tmp_path / "b.tar", "b.tar")
+
+
+def test_logs_of_earlier_runs_are_kept_up_to_a_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(run_logs, "KEPT", 3)
+    state = states.ClusterState(tmp_path)
+    for number in range(6):
+        log = run_logs.rotate_log(state, "converge")
+        log.write_text(str(number))
+        os.utime(log, (number, number))
+    assert [path.read_text() for path in sorted((state.logs_dir / "history").iterdir())] == ["2", "3", "4"]
+    assert (state.logs_dir / "converge.log").read_text() == "5"

@@ -1,0 +1,64 @@
+"""A Pulumi stack that records its calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+import pytest
+
+from kubeforge.config import cloud_layout
+from kubeforge.stages.provision.stacks import automation, provider
+
+
+class Stack:
+    """Pretends to create machines. `runs` has each run's machine names and other arguments."""
+
+    def __init__(self) -> None:
+        self.runs: list[tuple[Any, ...]] = []
+        self.machines: Sequence[cloud_layout.PlannedMachine] = ()
+        self.numbers: dict[str, int] = {}
+
+    def up(self, on_resource: Any, *, release: Any = ()) -> automation.Result:
+        self.runs.append((tuple(machine.name for machine in self.machines), release))
+        rows = [
+            {
+                **machine.to_machine_fields,
+                "address": f"10.80.128.{self.number(machine.name)}",
+                "public_address": f"192.0.2.{self.number(machine.name)}",
+                "provider_id": f"gce://mine/zone/{machine.name}",
+            }
+            for machine in self.machines
+        ]
+        zones = [f"europe-west3-{letter}" for letter in "abc"]
+        created = [
+            {**row, "zone": zones[machine.zone]} for row, machine in zip(rows, self.machines, strict=True)
+        ]
+        outputs = {"machines": created, "api_host": "192.0.2.9", "ssh_user": "kubeforge", "zones": zones}
+        return automation.Result((), msgspec.to_builtins(outputs))
+
+    def number(self, name: str) -> int:
+        """Returns a stable number for each name."""
+        return self.numbers.setdefault(name, len(self.numbers) + 1)
+
+    def destroy(self, on_resource: Any, *, stays: str = "") -> None:
+        self.runs.append((stays,))
+
+
+def ignore_progress(machine: str, message: str) -> None:
+    """No progress is shown."""
+
+
+@pytest.fixture
+def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
+    fake_stack = Stack()
+
+    def open_fake_stack(
+        self: provider.StackProvider, machines: Sequence[cloud_layout.PlannedMachine]
+    ) -> Stack:
+        fake_stack.machines = machines
+        return fake_stack
+
+    monkeypatch.setattr(provider.StackProvider, "_stack", open_fake_stack)
+    return fake_stack
