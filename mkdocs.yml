@@ -54,6 +54,7 @@ nav:
   - Reference:
       - settings.md
       - cli.md
+      - python-api.md
       - ports.md
       - limits.md
       - metrics.md
