@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
+from typing import Any, Protocol
 
 from control_plane.compat import interfaces, keywords, moved, renamed
 
@@ -70,19 +71,37 @@ class _TranslatingAlias(_MemberAlias):
         return keywords.accept_released_keywords(super().__get__(instance, owner), self._current_keywords)
 
 
+def _connect_implementations(protocol: Any, current_names: dict[str, str]) -> None:
+    """Lets a subclass of a protocol implement its members under their old names."""
+
+    def connect(subclass: Any, /, **options: object) -> None:
+        super(protocol, subclass).__init_subclass__(**options)
+        for old, current in current_names.items():
+            is_missing = getattr(subclass, current, None) is getattr(protocol, current, None)
+            if is_missing and old in vars(subclass):
+                setattr(subclass, current, _MemberAlias(old))
+
+    protocol.__init_subclass__ = classmethod(connect)
+
+
 class _OldNamesLoader(SourceFileLoader):
     """Loads a module, and adds its old names and keywords."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         namespace = vars(module)
+        protocols: dict[type, dict[str, str]] = {}
         # These are bound at once, because a `__getattr__` slows down every access to a module.
         for old, current in renamed.names(self.name).items():
             owner, _, member = old.rpartition(".")
             if owner:
                 setattr(namespace[owner], member, _MemberAlias(current))
+                if Protocol in namespace[owner].__bases__:
+                    protocols.setdefault(namespace[owner], {})[member] = current
             else:
                 namespace.setdefault(old, namespace[current])
+        for protocol, current_names in protocols.items():
+            _connect_implementations(protocol, current_names)
         if self.name in interfaces.ADAPTERS:
             owner, adapt = interfaces.ADAPTERS[self.name]
             adapt(namespace[owner])

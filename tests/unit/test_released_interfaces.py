@@ -10,18 +10,27 @@ from pathlib import Path
 import pytest
 
 from control_plane.api import meta
+from control_plane.api.errors import StatusError
 from control_plane.api.structured import types
 from control_plane.apiserver.admission.objects import Objects
 from control_plane.apiserver.storage import space_monitor
-from control_plane.compat import renamed
+from control_plane.apiserver.storage.interface import Backend
+from control_plane.cloud_controller_manager.interface import Instances
+from control_plane.compat import moved, renamed
 from control_plane.compat.keywords import accept_released_keywords
 from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import connection, frames
+from control_plane.node.kube_proxy.mode import Rules
+from control_plane.node.kubelet.server import tunnel
+from control_plane.services.backup.targets import Target
 from kubeforge.inventory import load
 from kubeforge.inventory.importers import result
 from kubeforge.state.remote import machines
 from kubeforge.workflows.adoption import nodes
+from tests import old_names
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
+
+ROOT = Path(__file__).parents[2]
 
 
 def test_every_renamed_parameter_belongs_to_an_existing_function():
@@ -154,3 +163,132 @@ async def test_grpc_call_subclass_receives_messages_through_released_method_name
     receiver.start_call(b"", b"", True, ReleasedCall())
     receiver.data_received(frames.encode_frame(frames.DATA, 0, 1, b"\0" + frames.U32.pack(2) + b"hi"))
     assert messages == [b"hi"]
+
+
+def test_protocols_keep_the_released_names_of_their_members():
+    assert Backend.relieve is Backend.reclaim_space
+    assert Instances.machine is Instances.instance_metadata
+
+
+async def test_subclass_of_a_protocol_can_implement_the_released_names():
+    class ReleasedTarget(Target):
+        def __init__(self):
+            self.scratch = Path("/staging")
+
+        async def names(self):
+            return ["a.db"]
+
+    class CurrentTarget(Target):
+        async def list_backup_names(self):
+            return ["b.db"]
+
+    released, current = ReleasedTarget(), CurrentTarget()
+    assert released.staging_dir == released.scratch == Path("/staging")
+    assert await released.list_backup_names() == await released.names() == ["a.db"]
+    assert await current.list_backup_names() == await current.names() == ["b.db"]
+
+
+def test_subclass_that_overrides_a_released_protocol_member_again_is_called():
+    class First(Rules):
+        def renew(self):
+            return ["first"]
+
+    class Second(First):
+        def renew(self):
+            return [*super().renew(), "second"]
+
+    assert Second(None, None, None).force_full_sync() == ["first", "second"]
+
+
+def test_kubelet_tunnel_keeps_its_released_parser():
+    data = b"POST /exec/ns/p/c?command=sh HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n"
+    head = tunnel.parse_head(data)
+    assert (head.path, head.query, head.is_upgrade) == ("/exec/ns/p/c", {"command": ["sh"]}, True)
+    assert tunnel.parse_head(data[:-2]) is tunnel.parse_head(data.replace(b"SPDY", b"\n\nSPDY")) is None
+
+
+async def test_kubelet_tunnel_keeps_its_released_switch_and_run():
+    async def refuse(head, _):
+        raise StatusError(403, "Forbidden", f"not {head.path}")
+
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+
+        def begin(*arguments):
+            group.create_task(tunnel.run(*arguments, refuse, 60))
+
+        server = await asyncio.get_running_loop().create_server(
+            lambda: tunnel.Switch(asyncio.Protocol, begin), "127.0.0.1", 0
+        )
+        reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
+        writer.write(b"GET /exec HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
+        response = await reader.read()
+        writer.close()
+        server.close()
+    assert response.startswith(b"HTTP/1.1 403 ") and response.endswith(b"not /exec")
+
+
+async def test_legacy_workload_backoff_doubles_and_resets_after_twice_the_maximum() -> None:
+    module = importlib.import_module("control_plane.controller_manager.workload.backoff")
+    clock = FakeClock()
+    backoff = module.Backoff[str](clock, first=1.0, longest=4.0)
+    delays = []
+    for seconds in (5, 5, 5, 25, 5):
+        backoff.next("key")
+        delays.append(backoff.seconds_left("key"))
+        await clock.advance(seconds)
+    assert delays == [1, 2, 4, 4, 1]
+
+
+@pytest.mark.parametrize(
+    ("module", "attribute"),
+    [
+        ("control_plane.kubelet.backoff", "advance"),
+        ("control_plane.node.kubelet.backoff", "advance"),
+        ("control_plane.apiserver.webhook.kubeconfig", "steps"),
+        ("control_plane.apiserver.storage.etcd_defragmentation", "may_probe"),
+        ("kubeforge.workflows.watch.backoff", "allows"),
+    ],
+)
+def test_legacy_backoff_class_names_remain_importable(module: str, attribute: str) -> None:
+    assert hasattr(importlib.import_module(module).Backoff, attribute)
+
+
+def test_compatibility_tables_are_frozen():
+    """Change a number only for a released name that had to move for another reason than taste."""
+    rows = {
+        "modules": len(moved.MODULES),
+        "moved or renamed names": sum(map(len, moved.NAMES.values()))
+        + sum(len(renamed.names(module)) for module in renamed.NAMES.modules()),
+        "parameters": sum(len(renamed.parameters(module)) for module in renamed.PARAMETERS.modules()),
+    }
+    assert rows == {"modules": 403, "moved or renamed names": 6794, "parameters": 595}
+
+
+def test_code_that_mypy_does_not_check_uses_no_old_name():
+    uses = [
+        f"{file.relative_to(ROOT)}:{line}: {name}"
+        for directory in ("tests", "benchmarks", "scripts", "examples")
+        for file in (ROOT / directory).rglob("*.py")
+        if file.relative_to(ROOT).as_posix() not in old_names.TESTS_OF_THE_LAYER
+        for line, name in sorted(old_names.find_uses(file.read_text()))
+    ]
+    assert uses == []
+
+
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [
+        ("import control_plane.kubelet", "control_plane.kubelet"),
+        ("from kubeforge import sealing", "kubeforge.sealing"),
+        ("from control_plane.api.codec import ACCEPTED", "control_plane.api.codec.ACCEPTED"),
+        ("from control_plane.api import memo as m; m.remembered", "control_plane.api.memo.remembered"),
+        ("from control_plane.api import codec; setattr(codec, '_HEAD', 1)", "control_plane.api.codec._HEAD"),
+        ("from control_plane.api.memo import Memo; Memo(most=1)", "control_plane.api.memo.Memo(most=)"),
+        (
+            "from kubeforge.dev import launch; launch.RunningCluster.alive",
+            "kubeforge.dev.launch.RunningCluster.alive",
+        ),
+    ],
+)
+def test_old_name_check_finds_modules_names_keywords_and_members(code, name):
+    assert old_names.find_uses(code) == {(1, name)}

@@ -45,14 +45,14 @@ def test_empty_topology_spread_selector_counts_no_pods():
 
 def test_empty_preferred_node_affinity_term_is_ignored():
     info = pod("p", affinity={"nodeAffinity": {PREFERRED: [{"weight": 50, "preference": {}}]}})
-    assert not two_node_view().static(info).prefer_affinity.any()
+    assert not two_node_view().static_masks(info).prefer_affinity.any()
 
 
 def test_image_volumes_count_for_image_locality():
     view = two_node_view()
     info = pod("p", volumes=[{"name": "model", "image": {"reference": "only-on-b:1"}}])
-    score = scores.score_image_locality(view, info, view.table.alive)
-    assert [score[view.table.index[name]] for name in "ab"] == [0, 100]
+    score = scores.score_image_locality(view, info, view.table.live_rows_mask)
+    assert [score[view.table.row_by_node_name[name]] for name in "ab"] == [0, 100]
 
 
 @pytest.mark.parametrize(

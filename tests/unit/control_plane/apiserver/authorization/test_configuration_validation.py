@@ -80,4 +80,4 @@ def test_authorization_configuration_rejects_an_invalid_webhook(patch, message):
 
 def test_authorization_webhook_cache_can_be_turned_off_for_allowed_requests_only():
     (authorizer,) = read(webhook({"cacheAuthorizedRequests": False})).authorizers
-    assert authorizer.webhook.kept == (0, 30)
+    assert authorizer.webhook.cache_ttls == (0, 30)

@@ -35,14 +35,14 @@ def test_sqlite_key_still_expires_after_its_deletion_failed(table):
     table.commit()
     table._db.execute("PRAGMA query_only = ON")
     with pytest.raises(sqlite3.OperationalError):
-        table.expire(200.0)
+        table.delete_expired(200.0)
     table.rollback()
     table._db.execute("PRAGMA query_only = OFF")
-    table.expire(200.0)
+    table.delete_expired(200.0)
     assert table.get("/event") is None
 
 
 def test_sqlite_file_of_a_newer_format_is_not_opened(table):
     table._db.execute("UPDATE facts SET number = 99 WHERE name = 'format'")
     with pytest.raises(sqlite3.DatabaseError, match="its format is 99"):
-        table._prepare("OFF")
+        table._initialize_database("OFF")

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import CRON_JOBS, JOBS
-from control_plane.controller_manager.workload import cron, cronjob, cronjob_schedule
+from control_plane.controller_manager.workload import cronjob, cronjob_schedule
+from control_plane.lib import cron
 from tests.unit.control_plane.controller_manager.job_objects import NOON, cron_job
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -24,7 +25,7 @@ def next_run_times(text: str, after: datetime, count: int, zone: ZoneInfo | None
     current: datetime | None = after
     for _ in range(count):
         assert current is not None
-        current = schedule.next(current, zone or UTC)
+        current = schedule.next_run_time(current, zone or UTC)
         run_times.append("never" if current is None else current.astimezone(zone or UTC).isoformat()[:22])
         if current is None:
             break
@@ -79,7 +80,7 @@ def test_invalid_cron_schedule_is_rejected(text: str) -> None:
 @given(st.integers(0, 59), st.integers(0, 23), st.datetimes(datetime(2020, 1, 1), datetime(2035, 1, 1)))
 def test_cron_next_returns_earliest_later_matching_time(minute: int, hour: int, start: datetime) -> None:
     after = start.replace(tzinfo=UTC)
-    next_time = cron.parse(f"{minute} {hour} * * *").next(after)
+    next_time = cron.parse(f"{minute} {hour} * * *").next_run_time(after)
     assert next_time is not None
     assert 0 < (next_time - after).total_seconds() <= 24 * 3600
     assert (next_time.minute, next_time.hour, next_time.second) == (minute, hour, 0)

@@ -57,12 +57,14 @@ def csi_client(path: str) -> CsiDriver:
             RuntimeCallError,
             id="events-of-the-runtime",
         ),
-        pytest.param(Plugin, lambda client: client.allocate(["d"]), PluginFailed, id="device-plugin"),
-        pytest.param(Plugin, lambda client: anext(client.devices()), PluginFailed, id="devices-of-a-plugin"),
+        pytest.param(Plugin, lambda client: client.allocate_devices(["d"]), PluginFailed, id="device-plugin"),
+        pytest.param(
+            Plugin, lambda client: anext(client.watch_devices()), PluginFailed, id="devices-of-a-plugin"
+        ),
         pytest.param(
             dra_client, lambda client: client.unprepare("n", "c", "u"), ClaimError, id="claim-driver"
         ),
-        pytest.param(csi_client, lambda client: client.info(), DriverError, id="csi-driver"),
+        pytest.param(csi_client, lambda client: client.get_info(), DriverError, id="csi-driver"),
     ],
 )
 async def test_undecodable_grpc_response_raises_peer_specific_error(

@@ -22,20 +22,20 @@ def disk(tmp_path):
 async def test_mounted_volume_is_neither_deleted_nor_swept(disk, mounted, monkeypatch):
     # Real mounts need root.
     monkeypatch.setattr(mounts, "iter_mount_roots", lambda: [(mounted, "/pods/a/data")])
-    disk.make("pvc-1", 1024)
+    disk.create_volume("pvc-1", 1024)
     with pytest.raises(directories.VolumeInUse, match="still mounted at /pods/a/data"):
         await disk.remove("pvc-1")
-    assert not disk.sweep("pvc-1")
-    assert disk.has("pvc-1")
+    assert not disk.remove_if_empty("pvc-1")
+    assert disk.has_volume("pvc-1")
 
 
 @pytest.mark.parametrize("name", ["pvc-link", "../outside", "pvc-1/../../outside"])
 async def test_volume_deletion_does_not_reach_outside_the_volumes_directory(disk, name, tmp_path):
     (tmp_path / "outside").mkdir()
     (tmp_path / "volumes/pvc-link").symlink_to(tmp_path / "outside")
-    disk.make("pvc-1", 1024)
+    disk.create_volume("pvc-1", 1024)
     await disk.remove(name)
-    disk.sweep(name)
+    disk.remove_if_empty(name)
     assert (tmp_path / "outside").is_dir()
 
 

@@ -107,8 +107,8 @@ async def running_device_binder(server, **device_fields):
 
 
 def reserve(binder, info):
-    assert binder.known.problem(info) == ""
-    plan = binder.known.plan(info, TABLE, TABLE.row_by_node_name["a"], ARGS)
+    assert binder.devices.unschedulable_reason(info) == ""
+    plan = binder.devices.plan_allocations(info, TABLE, TABLE.row_by_node_name["a"], ARGS)
     binder.reserve(plan)
     return plan
 
@@ -117,27 +117,34 @@ async def test_resource_claim_can_be_shared_while_first_pod_awaits_device_bindin
     server = ApiServer()
     async with running_device_binder(server, bindingConditions=["Attached"]) as binder:
         plan = reserve(binder, pod_using_claim("a"))
-        assert "in the process of being allocated" in binder.known.problem(pod_using_claim("b"))
+        assert "in the process of being allocated" in binder.devices.unschedulable_reason(
+            pod_using_claim("b")
+        )
         waiting = asyncio.create_task(binder.bind(plan, pod_using_claim("a"), lambda: True, 600))
         await server.clock.advance(0)
         waiting.cancel()
-        assert binder.known.problem(pod_using_claim("b")) == ""
+        assert binder.devices.unschedulable_reason(pod_using_claim("b")) == ""
 
 
 async def test_gang_pods_share_new_resource_claim_allocation():
     server, members = ApiServer(), [pod_using_claim(f"member-{index}", "g") for index in range(8)]
     async with running_device_binder(server) as binder:
         plans = [reserve(binder, info) for info in members]
-        assert binder.known.problem(pod_using_claim("stranger", "other"))
-        assert binder.known.refusals(members[1], TABLE, ARGS).popitem()[1][TABLE.row_by_node_name["b"]]
+        assert binder.devices.unschedulable_reason(pod_using_claim("stranger", "other"))
+        assert binder.devices.rejected_nodes_by_reason(members[1], TABLE, ARGS).popitem()[1][
+            TABLE.row_by_node_name["b"]
+        ]
         binder.release(plans[0])
-        assert X in binder.known.allocated.taken
+        assert X in binder.devices.allocated_devices.exclusive_devices
         pairs = zip(plans[1:], members[1:], strict=True)
         await asyncio.gather(*(binder.bind(plan, info, lambda: True, 10) for plan, info in pairs))
         for plan in plans[1:]:
             binder.release(plan)
         assert len(server.find(RESOURCE_CLAIMS, "c")["status"]["reservedFor"]) == 7
-        assert (binder.known.allocated.taken, binder.known.promised) == ({X: 1}, set())
+        assert (binder.devices.allocated_devices.exclusive_devices, binder.devices.in_flight_allocations) == (
+            {X: 1},
+            set(),
+        )
 
 
 async def test_deleting_extended_resource_claim_keeps_other_finalizers():

@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from control_plane.api import pod_defaults
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.defaults import core, others, pods, workloads
+from control_plane.apiserver.registry.defaults import core, others, workloads
 
 CONTAINER = {
     "imagePullPolicy": "IfNotPresent",
@@ -29,7 +30,7 @@ def test_pod_gets_upstreams_defaults() -> None:
     pod: Object = {
         "spec": {"containers": [{"name": "c", "image": "app:1", "ports": [{"containerPort": 80}]}]}
     }
-    pods.pod(pod)
+    pod_defaults.default_pod(pod)
     container = {
         "name": "c",
         "image": "app:1",
@@ -53,7 +54,7 @@ def test_pod_templates_do_not_get_pod_only_defaults() -> None:
 def test_negative_termination_grace_period_is_defaulted_only_in_pods() -> None:
     spec = {"containers": [{"name": "c", "image": "a:1"}], "terminationGracePeriodSeconds": -1}
     pod: Object = {"spec": copy.deepcopy(spec)}
-    pods.pod(pod)
+    pod_defaults.default_pod(pod)
     deployment: Object = {"spec": {"template": {"spec": spec}}}
     workloads.default_deployment(deployment)
     assert pod["spec"]["terminationGracePeriodSeconds"] == 1
@@ -72,7 +73,7 @@ def test_negative_termination_grace_period_is_defaulted_only_in_pods() -> None:
     ],
 )
 def test_default_image_pull_policy_depends_on_tag(image: str, policy: str) -> None:
-    assert pods.pull_policy(image) == policy
+    assert pod_defaults.default_pull_policy(image) == policy
 
 
 def test_requests_default_to_limits_and_probes_get_defaults() -> None:
@@ -82,7 +83,7 @@ def test_requests_default_to_limits_and_probes_get_defaults() -> None:
         "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "100m"}},
         "readinessProbe": {"httpGet": {"port": 80}},
     }
-    pods.pod({"spec": {"containers": [container]}})
+    pod_defaults.default_pod({"spec": {"containers": [container]}})
     assert container["resources"]["requests"] == {"cpu": "100m", "memory": "1Gi"}
     assert container["readinessProbe"] == {
         "httpGet": {"port": 80, "path": "/", "scheme": "HTTP"},
@@ -100,7 +101,7 @@ def test_volumes_get_default_modes_and_default_to_empty_dir() -> None:
         {"name": "c", "hostPath": {"path": "/x"}},
         {"name": "d", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}},
     ]
-    pods.pod({"spec": {"containers": [], "volumes": volumes}})
+    pod_defaults.default_pod({"spec": {"containers": [], "volumes": volumes}})
     assert volumes[0]["emptyDir"] == {}
     assert volumes[1]["secret"]["defaultMode"] == 420
     assert volumes[2]["hostPath"]["type"] == ""
@@ -272,7 +273,7 @@ def test_workload_specs_get_their_defaults() -> None:
     ],
 )  # fmt: skip
 def test_only_valid_image_names_imply_latest_tag(image: str, policy: str) -> None:
-    assert pods.pull_policy(image) == policy
+    assert pod_defaults.default_pull_policy(image) == policy
 
 
 def test_stateful_set_and_daemon_set_get_current_and_legacy_defaults() -> None:

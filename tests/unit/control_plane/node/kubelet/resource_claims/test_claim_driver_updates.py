@@ -85,7 +85,7 @@ async def test_surviving_dra_driver_instance_takes_over(
     assert (node.old.calls, node.new.calls) == ([], [("prepare", "c")])
     getattr(node, gone).stop()
     if noticed:
-        await node.watcher.look()
+        await node.watcher.scan_sockets()
     await node.claims.release("u")
     assert getattr(node, left).calls[-1] == ("unprepare", "c")
 

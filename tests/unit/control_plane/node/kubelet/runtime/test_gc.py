@@ -112,10 +112,10 @@ async def test_repeated_image_gc_failure_emits_event(monkeypatch):
 async def test_image_gc_removes_oldest_never_used_image_first(monkeypatch):
     collector, runtime, clock, _ = collector_for_full_disk(monkeypatch)
     for _ in range(2):
-        await collector.free(0)
+        await collector.free_space(0)
         await clock.advance(3600)
         runtime.images = [cri.Image(id="newer", size=100), *runtime.images[-3:]]
-    await collector.free(1)
+    await collector.free_space(1)
     assert runtime.removed == ["old"]
 
 
@@ -145,7 +145,7 @@ async def test_image_gc_keeps_the_sandbox_image_however_it_is_named(monkeypatch,
 async def test_image_gc_keeps_pinned_images_and_those_of_exited_containers(monkeypatch, usage):
     collector, runtime, _, _ = collector_for_full_disk(monkeypatch, image_minimum_gc_age=0)
     container = state.ContainerStatus(id="c", name="c", sandbox_id="s", state=state.State.EXITED, **usage)
-    collector._cache.all = lambda: [state.PodRuntimeStatus(uid="u", containers=(container,))]
+    collector._runtime_cache.all = lambda: [state.PodRuntimeStatus(uid="u", containers=(container,))]
     runtime.images = [
         cri.Image(id="app", repo_tags=["app:1"], repo_digests=["app@sha256:1"]),
         cri.Image(id="pinned", pinned=True),

@@ -104,17 +104,17 @@ async def test_removed_pod_is_dropped_from_cache_and_wakes_its_worker(runtime, c
     runtime.states.clear()
     woken_pods.clear()
     assert await cache.relist()
-    assert (cache.uids(), woken_pods) == ([], ["p"])
+    assert (cache.pod_uids(), woken_pods) == ([], ["p"])
 
 
 async def test_container_exit_seen_during_refresh_wakes_worker(runtime, cache, woken_pods):
     runtime.states["p"] = cri.CONTAINER_RUNNING
     await cache.relist()
     woken_pods.clear()
-    await cache.refresh("p")
+    await cache.refresh_pod_status("p")
     assert woken_pods == []
     runtime.states["p"] = cri.CONTAINER_EXITED
-    await cache.refresh("p")
+    await cache.refresh_pod_status("p")
     assert woken_pods == ["p"]
 
 

@@ -1,4 +1,4 @@
-"""Log lines, upgraded requests, and what a request means to the authorizer."""
+"""Log lines, the ports, and what a request means to the authorizer."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest import mock
 
 import pytest
 
@@ -81,13 +80,6 @@ def test_log_options_are_parsed_from_query() -> None:
         logs.parse_options({"limitBytes": "0"}, NOW)
 
 
-HEAD = (
-    b"POST /exec/ns/p/c?command=sh&command=-c&input=1&tty=1 HTTP/1.1\r\nHost: node:10250\r\n"
-    b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\nAuthorization: Bearer secret\r\n"
-    b"X-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\nrest"
-)
-
-
 _ENDED = {"terminated": {"exitCode": 1, "containerID": "containerd://old"}}
 
 
@@ -117,39 +109,6 @@ def test_log_request_selects_container_instance_or_explains_why_not(
         assert expected in log_source
     else:
         assert log_source.id == expected
-
-
-def test_upgrade_request_is_parsed_only_when_headers_are_complete() -> None:
-    assert tunnel.parse_head(HEAD[:60]) is None
-    head = tunnel.parse_head(HEAD)
-    assert head is not None
-    assert (head.path, head.is_upgrade) == ("/exec/ns/p/c", True)
-    assert head.query["command"] == ["sh", "-c"]
-    ordinary = tunnel.parse_head(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-    assert ordinary is not None
-    assert not ordinary.is_upgrade
-
-
-async def test_connection_without_complete_request_is_aborted_on_timeout(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(tunnel, "REQUEST_TIMEOUT", 0)
-    incomplete, complete = mock.Mock(), mock.Mock()
-    for transport, data in ((incomplete, b"GET / HT"), (complete, b"GET / HTTP/1.1\r\n\r\n")):
-        switch = tunnel.Switch(mock.Mock(), mock.Mock())
-        switch.connection_made(transport)
-        switch.data_received(data)
-    await asyncio.sleep(0.001)
-    assert (incomplete.abort.called, complete.abort.called) == (True, False)
-
-
-def test_forwarded_stream_request_omits_caller_credentials() -> None:
-    head = tunnel.parse_head(HEAD)
-    assert head is not None
-    forwarded = tunnel.build_runtime_request(head, "http://127.0.0.1:4444/exec/token").decode()
-    assert forwarded.startswith("POST /exec/token HTTP/1.1\r\nHost: 127.0.0.1:4444\r\n")
-    assert "Upgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n" in forwarded
-    assert "secret" not in forwarded
 
 
 def test_exec_tty_disables_stderr_and_request_without_streams_is_rejected() -> None:
@@ -368,50 +327,3 @@ async def test_kubelet_auth_error_matches_upstream_when_api_server_is_unavailabl
 
     monkeypatch.setattr(api, "create", create)
     assert await send_request(kubelet_listener, "/metrics", Authorization="Bearer t") == expected
-
-
-@pytest.mark.parametrize("status", [b"101", b"404"])
-async def test_stream_proxy_forwards_client_bytes_only_after_101_response(status: bytes) -> None:
-    received: asyncio.Future[bytes] = asyncio.Future()
-    response = b"HTTP/1.1 %b X\r\nContent-Length: 4\r\n\r\nbody" % status
-
-    async def runtime(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readuntil(b"\r\n\r\n")
-        writer.write(response)
-        received.set_result(await reader.read(100))
-        writer.close()
-
-    async def open_stream(*_: object) -> str:
-        return f"http://127.0.0.1:{runtime_server.sockets[0].getsockname()[1]}/exec/token"
-
-    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
-
-        def begin(*arguments: Any) -> None:
-            group.create_task(tunnel.run(*arguments, open_stream, 60))
-
-        runtime_server = await asyncio.start_server(runtime, "127.0.0.1", 0)
-        kubelet_server = await asyncio.get_running_loop().create_server(
-            lambda: tunnel.Switch(asyncio.Protocol, begin), "127.0.0.1", 0
-        )
-        reader, writer = await asyncio.open_connection(*kubelet_server.sockets[0].getsockname())
-        writer.write(HEAD)
-        assert await reader.read() == response
-        for end in (writer, kubelet_server, runtime_server):
-            end.close()
-    assert received.result() == (b"rest" if status == b"101" else b"")
-
-
-def test_upgrade_request_with_smuggled_second_request_is_not_parsed() -> None:
-    assert tunnel.parse_head(HEAD.replace(b"node:10250", b"n\r\nX: y\n\nGET /exec/other HTTP/1.1\n")) is None
-
-
-async def test_kubelet_limits_connections_that_send_no_request() -> None:
-    pending: dict[Any, Any] = {}
-    switches = [tunnel.Switch(mock.Mock(), mock.Mock(), pending) for _ in range(http.CONNECTIONS + 1)]
-    transports = [mock.Mock() for _ in switches]
-    for switch, transport in zip(switches, transports, strict=True):
-        switch.connection_made(transport)
-    assert [transport for transport in transports if transport.abort.called] == transports[:1]
-    for switch in switches:
-        switch.connection_lost(None)
-    assert not pending

@@ -26,7 +26,7 @@ class Api:
         if status != self.pod["status"]:
             version = str(int(self.pod["metadata"]["resourceVersion"]) + 1)
             self.pod = {"metadata": self.pod["metadata"] | {"resourceVersion": version}, "status": status}
-            self.manager.observe(self.pod)
+            self.manager.observe_pod_update(self.pod)
 
     async def patch(self, resource, name, body, namespace, **options):
         self.patches += 1
@@ -54,17 +54,17 @@ async def run_status_manager(api, act):
 
 async def test_pod_status_update_takes_one_patch():
     api = Api(phase="Pending")
-    assert await run_status_manager(api, lambda manager: manager.set(api.pod, {"phase": "Running"})) == {
-        "phase": "Running"
-    }
+    assert await run_status_manager(
+        api, lambda manager: manager.set_pod_status(api.pod, {"phase": "Running"})
+    ) == {"phase": "Running"}
     assert api.patches == 1
 
 
 async def test_status_written_by_patch_with_lost_response_is_corrected():
     api = Api(phase="Running")
-    api.lost, api.during_request = True, lambda: api.manager.set(api.pod, {"phase": "Running"})
+    api.lost, api.during_request = True, lambda: api.manager.set_pod_status(api.pod, {"phase": "Running"})
     stored = await run_status_manager(
-        api, lambda manager: manager.set(api.pod, {"phase": "Running", "reason": "Passing"})
+        api, lambda manager: manager.set_pod_status(api.pod, {"phase": "Running", "reason": "Passing"})
     )
     assert stored == {"phase": "Running"}
 
@@ -73,11 +73,13 @@ async def test_external_status_change_during_pending_update_is_corrected():
     api = Api(phase="Pending")
 
     def during_request():
-        api.manager.set(api.pod, {"phase": "Running", "podIP": "10.1.1.1"})
+        api.manager.set_pod_status(api.pod, {"phase": "Running", "podIP": "10.1.1.1"})
         api.write(reason="NodeLost")
 
     api.during_request = during_request
-    stored = await run_status_manager(api, lambda manager: manager.set(api.pod, {"phase": "Running"}))
+    stored = await run_status_manager(
+        api, lambda manager: manager.set_pod_status(api.pod, {"phase": "Running"})
+    )
     assert stored == {"phase": "Running", "podIP": "10.1.1.1"}
 
 
@@ -85,7 +87,7 @@ async def test_idle_status_manager_reverts_external_status_change():
     api = Api(phase="Running")
 
     def act(manager):
-        manager.set(api.pod, api.pod["status"])
+        manager.set_pod_status(api.pod, api.pod["status"])
         api.write(reason="NodeLost")
 
     assert await run_status_manager(api, act) == {"phase": "Running"}
@@ -94,14 +96,14 @@ async def test_idle_status_manager_reverts_external_status_change():
 async def test_status_field_dropped_by_server_is_not_resent_forever():
     api = Api(phase="Pending")
     await run_status_manager(
-        api, lambda manager: manager.set(api.pod, {"phase": "Running", "qosClass": "BestEffort"})
+        api, lambda manager: manager.set_pod_status(api.pod, {"phase": "Running", "qosClass": "BestEffort"})
     )
     assert api.patches <= 2
 
 
 async def test_an_external_change_to_a_mirror_pods_status_is_reverted():
     api, static_pod = Api(), {"metadata": {"name": "p", "uid": "static"}}
-    api.manager = SimpleNamespace(observe=lambda _: manager.observe(static_pod))
+    api.manager = SimpleNamespace(observe_pod_update=lambda _: manager.observe_pod_update(static_pod))
     async with asyncio.TaskGroup() as group:
         manager = StatusManager(api, group, NoPauses(), lambda _: api.pod)
         manager.set_pod_status(static_pod, {"phase": "Running"})
