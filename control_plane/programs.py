@@ -35,6 +35,9 @@ cloud_controller_manager = functools.partial(
 )
 cluster_backup = functools.partial(_run_component, "cluster-backup", "services.backup")
 cluster_dns = functools.partial(_run_component, "cluster-dns", "services.cluster_dns")
+companion_controllers = functools.partial(
+    _run_component, "companion-controllers", "controller_manager.companion"
+)
 gateway = functools.partial(_run_component, "gateway", "node.gateway")
 kube_apiserver = functools.partial(_run_component, "kube-apiserver", "apiserver")
 kube_controller_manager = functools.partial(_run_component, "kube-controller-manager", "controller_manager")

@@ -158,6 +158,15 @@
       ansible.builtin.import_role: {name: metrics_server, rolespec_validate: false}
       when: "'metrics-server' in kubeforge_features"
 
+- name: Companion of upstream's controller manager
+  hosts: upstream
+  gather_facts: false
+  strategy: free
+  tasks:
+    - name: KubeForge's own controllers
+      ansible.builtin.import_role: {name: kube_controller_manager, tasks_from: companion, rolespec_validate: false}
+      when: "'companion-controllers' in kubeforge_features"
+
 - name: Cloud
   hosts: cloud_controllers
   gather_facts: false

@@ -24,6 +24,8 @@ RELAYED_PORTS = {
     "gateway": 10265,
     "log-shipper": 10268,
 }
+#: The service that runs next to upstream's controller manager. It is relayed only in clusters that have it.
+COMPANION, COMPANION_PORT = "companion-controllers", 10266
 
 
 class MonitoringSettings(msgspec.Struct, frozen=True, kw_only=True):

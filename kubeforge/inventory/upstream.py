@@ -27,6 +27,18 @@ def upstream_components(inventory: model.Inventory, machine: model.Machine) -> t
     )
 
 
+def uses_upstream(inventory: model.Inventory, component: str) -> bool:
+    """Return whether any machine runs upstream's binary of a component."""
+    return any(component in upstream_components(inventory, machine) for machine in inventory.cluster)
+
+
+def api_server_version(inventory: model.Inventory) -> str:
+    """Return the cluster's Kubernetes version, which is upstream's if any API server is."""
+    settings = inventory.settings
+    is_upstream = uses_upstream(inventory, "kube-apiserver")
+    return (settings.upstream.version if is_upstream else settings.kubernetes_version).removeprefix("v")
+
+
 def kubeforge_only_flags(component: str) -> list[str]:
     """Return the flags that only our service has, and that upstream's binary would reject."""
     flags = component_flags.TABLES[component].flags
@@ -60,6 +72,6 @@ def _upstream_setting_problems(inventory: model.Inventory) -> software.Problems:
     if version and software.parse_version(version) < upstream.OLDEST_VERSION:
         yield ("version",), f"{version} is too old; use 1.{upstream.OLDEST_VERSION[1]} or newer"
     if "kube-apiserver" in upstream_names and settings.datastore != "etcd":
-        yield (), "upstream's API server needs etcd; first set datastore: etcd and run kubeforge up"
+        yield (), "upstream's API server needs etcd; set datastore: etcd (a running cluster needs that first)"
     if "kube-scheduler" in upstream_names and settings.scheduler.plugins:
         yield (), "upstream's scheduler cannot load Python plugins; remove scheduler.plugins"

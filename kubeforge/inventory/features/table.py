@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from kubeforge.config import monitoring, node_storage
-from kubeforge.inventory import model
+from kubeforge.inventory import model, upstream
 from kubeforge.inventory.features import network
 from kubeforge.inventory.features.description import (
     MACHINES,
@@ -138,6 +138,14 @@ _CONTROL_PLANE = (
             cleanup=Cleanup(user=unit),
         )
         for unit in ("kube-controller-manager", "kube-scheduler")
+    ),
+    Feature(
+        name=monitoring.COMPANION,
+        runs=lambda inventory, machine: (
+            "kube-controller-manager" in upstream.upstream_components(inventory, machine)
+        ),
+        role="kube_controller_manager",
+        units=(monitoring.COMPANION,),
     ),
     Feature(
         name="cluster-dns",

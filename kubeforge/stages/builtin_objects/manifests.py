@@ -17,7 +17,7 @@ from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
 from kubeforge.config import dns, node_storage
-from kubeforge.inventory import hybrid, model
+from kubeforge.inventory import hybrid, model, upstream
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
@@ -136,7 +136,8 @@ def template_values(
     return {
         "cluster_name": settings.name,
         "cluster_domain": settings.cluster_domain,
-        "kubernetes_version": settings.kubernetes_version.removeprefix("v"),
+        "kubernetes_version": upstream.api_server_version(inventory),
+        "upstream_api_server": upstream.uses_upstream(inventory, "kube-apiserver"),
         "pod_cidr": str(settings.pod_cidr),
         "service_cidr": str(settings.service_cidr),
         "dns_address": str(inventory.dns_service_ip),

@@ -26,6 +26,8 @@ def all_scrape_targets(inventory: model.Inventory) -> list[Target]:
     }
     machines |= {"kube-etcd": machines["etcd"], "metrics-relay": inventory.cluster}
     ports = monitoring.DIRECT_PORTS | dict.fromkeys(monitoring.RELAYED_PORTS, monitoring.RELAY_PORT)
+    if machines[monitoring.COMPANION]:
+        ports[monitoring.COMPANION] = monitoring.RELAY_PORT
     return [Target(job, port, machines.get(job, ())) for job, port in ports.items()]
 
 

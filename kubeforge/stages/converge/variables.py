@@ -181,6 +181,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_node_storage_path": settings.node_storage.path,
         **_log_shipping_variables(settings, state),
         **_monitoring_variables(settings),
+        **_companion_variables(inventory),
         **volume_tools.ansible_variables(settings.volume_tools),
         **cloud_variables(inventory, state),
         **backups.backup_variables(settings, state),
@@ -244,6 +245,14 @@ def _runtime_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
 def _monitoring_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
     jobs = [f"{job}={port}" for job, port in monitoring.RELAYED_PORTS.items()]
     return {"kubeforge_relayed_metrics": jobs} if settings.monitoring.enabled else {}
+
+
+def _companion_variables(inventory: model.Inventory) -> dict[str, Any]:
+    """Add the companion of upstream's controller manager to the relayed metrics."""
+    if not features.machines_with(inventory, monitoring.COMPANION):
+        return {}
+    job = f"{monitoring.COMPANION}={monitoring.COMPANION_PORT}"
+    return {name: [*jobs, job] for name, jobs in _monitoring_variables(inventory.settings).items()}
 
 
 def _log_shipping_variables(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:

@@ -32,13 +32,42 @@ __kube_controller_manager_flags:
 __kube_controller_manager_is_dual: "{{ ',' in kube_controller_manager_cluster_cidr }}"
 __kube_controller_manager_gates: >-
   {% for name, on in kube_controller_manager_feature_gates | dictsort %}{{ name }}={{ on | lower }}{{ '' if loop.last else ',' }}{% endfor %}
+__kube_controller_manager_all_flags: "{{ __kube_controller_manager_flags | combine(kube_controller_manager_extra_flags) }}"
+# Upstream's binary rejects the names of our own controllers. Its CSR approver would let any node join with any bootstrap token.
+__kube_controller_manager_companion_names: >-
+  ^-?(csrapproving|(certificatesigningrequest-approving|backup-metrics|gateway|gateway-api|node-storage-placement|volume-snapshot)-controller)$
+__kube_controller_manager_upstream_controllers: >-
+  {{ (__kube_controller_manager_all_flags.controllers.split(',') | reject('match', __kube_controller_manager_companion_names) | list
+      + ['-certificatesigningrequest-approving-controller']) | join(',') }}
+__kube_controller_manager_companion_flags:
+  - controllers
+  - gateway
+  - kubeconfig
+  - leader-elect
+  - leader-elect-resource-name
+  - leader-elect-resource-namespace
+  - use-service-account-credentials
+  - v
+# It starts and stops with upstream's binary, so that it never runs next to our controller manager during a switch.
+__kube_controller_manager_companion_unit:
+  description: KubeForge's controllers next to upstream's controller manager
+  program: /opt/kubeforge/venv/bin/companion-controllers
+  flags: "{{ dict(__kube_controller_manager_all_flags.items() | selectattr(0, 'in', __kube_controller_manager_companion_flags)) }}"
+  user: kube-controller-manager
+  after: [kube-controller-manager.service]
+  dependencies: [PartOf=kube-controller-manager.service]
+  service:
+    - ExecCondition=/bin/grep -q ^ExecStart=/opt/kubeforge/software/ /etc/systemd/system/kube-controller-manager.service
 __kube_controller_manager_unit:
   description: Kubernetes controller manager
   program: "{{ kube_controller_manager_upstream.program | default(kube_controller_manager_program) }}"
   omitted_flags: "{{ kube_controller_manager_upstream.omitted_flags | default([]) }}"
   # Upstream's binary does not notify systemd.
   type: "{{ 'exec' if kube_controller_manager_upstream else 'notify' }}"
-  flags: "{{ __kube_controller_manager_flags | combine(kube_controller_manager_extra_flags) }}"
+  flags: >-
+    {{ __kube_controller_manager_all_flags
+       | combine({'controllers': __kube_controller_manager_upstream_controllers} if kube_controller_manager_upstream else {}) }}
+  dependencies: "{{ ['Wants=companion-controllers.service'] if kube_controller_manager_upstream else [] }}"
   user: kube-controller-manager
   after: [kube-apiserver.service]
   service:

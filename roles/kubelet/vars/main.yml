@@ -46,6 +46,11 @@ __kubelet_hardening:
     - TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
     - TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384
     - TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
+__kubelet_remove_token: "/bin/rm --force {{ __kubelet_flags['bootstrap-kubeconfig'] }}"
+# Upstream's kubelet reports readiness before it has a certificate, and could not restart without the token.
+__kubelet_remove_token_later: >-
+  /usr/bin/timeout 120 /bin/sh -c 'while [ -e {{ __kubelet_flags['bootstrap-kubeconfig'] }} ]
+  && [ ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ]; do sleep 0.5; done; {{ __kubelet_remove_token }}'
 __kubelet_unit:
   description: Kubernetes kubelet
   program: "{{ kubelet_upstream.program | default(kubelet_program) }}"
@@ -55,7 +60,7 @@ __kubelet_unit:
   # The container runtime must see the kubelet's mounts. Do not add Protect* or Private* options, which create a mount namespace.
   service:
     # The kubelet reports readiness once it has a client certificate, so the bootstrap token is no longer needed.
-    - "ExecStartPost=-/bin/rm --force {{ __kubelet_flags['bootstrap-kubeconfig'] }}"
+    - "ExecStartPost=-{{ __kubelet_remove_token_later if kubelet_upstream else __kubelet_remove_token }}"
     - KillMode=process
     - Delegate=yes
     - CPUAccounting=true

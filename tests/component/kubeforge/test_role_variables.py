@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -172,3 +174,42 @@ def test_keepalived_vip_guard_template_renders_valid_json(tmp_path: Path) -> Non
         tmp_path, ROOT / "inventories/single.yml", [play | {"vars_files": role_variables("keepalived")}]
     )
     assert (result.code, result.failures) == (0, ()), result.log.read_text()
+
+
+def test_upstream_controller_manager_leaves_our_controllers_to_its_companion(tmp_path: Path) -> None:
+    selection = "*,-ttl,-volume-snapshot-controller"
+    files = {
+        "manager": "__kube_controller_manager_unit",
+        "companion": "__kube_controller_manager_companion_unit",
+        "kubelet": "__kubelet_unit",
+    }
+    template = str(ROOT / "templates/service.j2")
+    tasks = [
+        {
+            "ansible.builtin.template": {"src": template, "dest": str(tmp_path / name), "mode": "0600"},
+            "vars": {"unit": f"{{{{ {variable} }}}}", "ansible_python_interpreter": sys.executable},
+            "delegate_to": "localhost",
+        }
+        for name, variable in files.items()
+    ]
+    play = {"name": "Render", "hosts": "control_plane", "gather_facts": False, "tasks": tasks}
+    play |= {"vars_files": [*role_variables("kube_controller_manager"), *role_variables("kubelet")]}
+    binary = {"program": "/opt/kubeforge/software/binary", "omitted_flags": ["gateway"]}
+    play["vars_files"].append(str(tmp_path / "overrides.json"))
+    overrides = {
+        "kube_controller_manager_upstream": binary,
+        "kubelet_upstream": binary,
+        "kube_controller_manager_gateway": "nodes",
+        "kube_controller_manager_extra_flags": {"controllers": selection, "concurrent-job-syncs": "9"},
+    }
+    (tmp_path / "overrides.json").write_text(json.dumps(overrides))
+    result = run(tmp_path, ROOT / "inventories/single.yml", [play])
+    assert (result.code, result.failures) == (0, ()), result.log.read_text()
+    manager, companion, kubelet = ((tmp_path / name).read_text().split() for name in files)
+    assert "--controllers=*,-ttl,-certificatesigningrequest-approving-controller" in manager
+    assert "Wants=companion-controllers.service" in manager and "--gateway=nodes" not in manager
+    assert {f"--controllers={selection}", "--gateway=nodes", "PartOf=kube-controller-manager.service"} <= set(
+        companion
+    )
+    assert "--concurrent-job-syncs=9" not in companion
+    assert "/var/lib/kubelet/pki/kubelet-client-current.pem" in kubelet

@@ -337,6 +337,7 @@ CHECKS: dict[str, Callable[[Service], None]] = {
     "kube-controller-manager": _leader_elected_service_check("controller-manager.conf", 10257),
     "cloud-controller-manager": _leader_elected_service_check("cloud-controller-manager.conf", 10258),
     "kube-scheduler": _leader_elected_service_check("scheduler.conf", 10259),
+    "companion-controllers": _build_healthz_check(10266),
     "cluster-dns": _check_cluster_dns,
     "metrics-server": _check_metrics_server,
     "kubelet": _check_kubelet,
