@@ -45,21 +45,30 @@ def kubeconfig(
     everybody: Annotated[
         bool, typer.Option("--list", help="List the users' kubeconfigs and when they expire.")
     ] = False,
+    certificate: Annotated[
+        bool,
+        typer.Option(
+            "--certificate",
+            help="With --user, issue a client certificate instead of a token. It works with upstream's API "
+            "server, but cannot be revoked.",
+        ),
+    ] = False,
 ) -> None:
     """Print the admin kubeconfig, or issue, list and revoke kubeconfigs for users."""
     if sum(map(bool, (path, user, revoke, everybody))) > 1:
         raise typer.BadParameter("--path, --user, --revoke and --list are mutually exclusive")
     if group and not user:
         raise typer.BadParameter("--group needs --user")
+    if certificate and not user:
+        raise typer.BadParameter("--certificate needs --user")
     groups = tuple(dict.fromkeys(group or ()))
     now = datetime.datetime.now(datetime.UTC)
     expires = now + _parse_validity(user, groups, lasts) if user else now
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
     if user:
-        typer.echo(
-            asyncio.run(users.issue_kubeconfig(cluster_inventory, state, user, groups, expires)), nl=False
-        )
+        issue = users.issue_certificate_kubeconfig if certificate else users.issue_kubeconfig
+        typer.echo(asyncio.run(issue(cluster_inventory, state, user, groups, expires)), nl=False)
         common.stderr.print(f"It expires at {_format_local_time(expires)}.", markup=False, soft_wrap=True)
     elif revoke:
         _revoke_user_kubeconfigs(cluster_inventory, state, revoke, now)
@@ -81,11 +90,17 @@ def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> dateti
 def _revoke_user_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, user: str, now: datetime.datetime
 ) -> None:
-    async def revoke_credentials() -> int:
+    async def revoke_credentials() -> tuple[int, tuple[users.Credential, ...]]:
         async with users.admin_session(inventory, state) as api:
-            return await users.revoke_credentials(api, user, now)
+            return await users.revoke_credentials(api, user, now), await users.list_credentials(api, now)
 
-    count = asyncio.run(revoke_credentials())
+    count, remaining = asyncio.run(revoke_credentials())
+    if expiries := [item.expires for item in remaining if item.user == user and item.is_certificate]:
+        raise errors.UsageError(
+            f"{user} has a client certificate, which cannot be revoked and is valid until "
+            f"{_format_local_time(max(expiries))}; {count} tokens were revoked",
+            hint="remove the role bindings of the user and its groups, or run: kubeforge rotate ca",
+        )
     if not count:
         raise errors.UsageError(
             f"{user} has no credentials", hint="list the users with: kubeforge kubeconfig --list"
@@ -104,9 +119,10 @@ def _list_user_kubeconfigs(
     for heading in ("USER", "GROUPS", "EXPIRES"):
         output_table.add_column(heading, no_wrap=True)
     for credential in asyncio.run(list_credentials()):
-        output_table.add_row(
-            credential.user, ", ".join(credential.groups) or "-", _format_local_time(credential.expires)
+        expires = _format_local_time(credential.expires) + (
+            " (certificate)" if credential.is_certificate else ""
         )
+        output_table.add_row(credential.user, ", ".join(credential.groups) or "-", expires)
     common.console.print(output_table, soft_wrap=True)
 
 

@@ -1,4 +1,8 @@
-"""Issues expiring user tokens. Each has a record in the API, and deleting that revokes it."""
+"""Issues expiring user tokens. Each has a record in the API, and deleting that revokes it.
+
+Upstream's API server does not know these tokens, so users can also get client certificates. Kubernetes cannot
+revoke those, and their records only show that they exist.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +19,9 @@ from control_plane.api.meta import Object
 from control_plane.client import config, rest
 from control_plane.lib.tls import certificates
 from kubeforge import errors
-from kubeforge.inventory import model
+from kubeforge.inventory import model, upstream
 from kubeforge.stages.builtin_objects import admin_client, manifests
-from kubeforge.stages.pki import kubeconfig, user_token
+from kubeforge.stages.pki import kubeconfig, user_certificate, user_token
 from kubeforge.state import local as states
 
 NAMESPACE = "kube-system"
@@ -29,12 +33,13 @@ _TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
 
 
 class Credential(msgspec.Struct, frozen=True, kw_only=True):
-    """The record of a user's token."""
+    """The record of a user's token or client certificate."""
 
     record: str
     user: str
     groups: tuple[str, ...]
     expires: datetime.datetime
+    is_certificate: bool = False
 
 
 def check(user: str, groups: tuple[str, ...], lifetime: datetime.timedelta) -> None:
@@ -57,6 +62,7 @@ def credential_from_record(record: Object) -> Credential:
         user=data["user"],
         groups=tuple(group for group in data["groups"].split(",") if group),
         expires=datetime.datetime.strptime(data["expires"], _TIME_FORMAT).replace(tzinfo=datetime.UTC),
+        is_certificate=data.get("type") == "certificate",
     )
 
 
@@ -76,6 +82,45 @@ async def list_credentials(api: rest.Client, now: datetime.datetime) -> tuple[Cr
     )
 
 
+def _new_record(user: str, groups: tuple[str, ...], expires: datetime.datetime, **data: str) -> Object:
+    name = "kubeforge-user-" + "".join(secrets.choice(_ALPHABET) for _ in range(10))
+    return {
+        "metadata": {"name": name, "namespace": NAMESPACE, "labels": LABELS},
+        "data": {"user": user, "groups": ",".join(groups), "expires": expires.strftime(_TIME_FORMAT), **data},
+    }
+
+
+async def issue_certificate_kubeconfig(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    user: str,
+    groups: tuple[str, ...],
+    expires: datetime.datetime,
+) -> str:
+    """Issue a client certificate for `user` and return a kubeconfig with it.
+
+    Raises: errors.UsageError if the CA expires earlier, errors.VerifyError if it cannot be recorded.
+    """
+    ca = (state.pki_dir / "ca.crt").read_bytes()
+    try:
+        pair = user_certificate.issue(
+            certificates.load_ca(certificates.Pair(ca, (state.pki_dir / "ca.key").read_bytes())),
+            user,
+            groups,
+            datetime.datetime.now(datetime.UTC),
+            expires,
+        )
+    except ValueError as error:
+        raise errors.UsageError(f"no certificate can be issued for {user}: {error}") from error
+    async with admin_session(inventory, state) as api:
+        await api.create(
+            api_resources.CONFIG_MAPS, _new_record(user, groups, expires, type="certificate"), NAMESPACE
+        )
+    return kubeconfig.render(
+        cluster=inventory.settings.name, server=inventory.api_url, ca=ca, user=user, pair=pair
+    )
+
+
 async def issue_kubeconfig(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -85,13 +130,16 @@ async def issue_kubeconfig(
 ) -> str:
     """Issue a token for `user` and return a kubeconfig with it.
 
-    Raises: errors.VerifyError if the API servers do not accept it.
+    Raises: errors.UsageError or errors.VerifyError if the API servers do not accept it.
     """
-    name = "kubeforge-user-" + "".join(secrets.choice(_ALPHABET) for _ in range(10))
-    record = {
-        "metadata": {"name": name, "namespace": NAMESPACE, "labels": LABELS},
-        "data": {"user": user, "groups": ",".join(groups), "expires": expires.strftime(_TIME_FORMAT)},
-    }
+    if upstream.uses_upstream(inventory, "kube-apiserver"):
+        raise errors.UsageError(
+            "upstream's API server does not accept KubeForge's user tokens",
+            hint="add --certificate for a client certificate, which cannot be revoked before it expires; or "
+            "use OIDC",
+        )
+    record = _new_record(user, groups, expires)
+    name = record["metadata"]["name"]
     async with admin_session(inventory, state) as api:
         created_record = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
         token = user_token.sign_user_token(
@@ -119,9 +167,11 @@ async def issue_kubeconfig(
 
 
 async def revoke_credentials(api: rest.Client, user: str, now: datetime.datetime) -> int:
-    """Revoke all credentials of `user`, and return their number."""
+    """Revoke all tokens of `user`, and return their number."""
     user_credentials = [
-        credential for credential in await list_credentials(api, now) if credential.user == user
+        credential
+        for credential in await list_credentials(api, now)
+        if credential.user == user and not credential.is_certificate
     ]
     for credential in user_credentials:
         await _delete_record(api, credential)
