@@ -221,7 +221,12 @@ UPSTREAM_BIN ?= .cache/upstream/bin
 	@command -v micromamba >/dev/null || { echo "install micromamba, or set UPSTREAM_BIN to a directory with upstream's binaries"; exit 1; }
 	micromamba create -q -y -p $(CURDIR)/.cache/upstream -c conda-forge kubernetes-server=1.34.3 kubernetes-node=1.34.3 coredns
 
-test-upstream: $(STAMP) $(APT_STAMP) $(CLIENTS) $(UPSTREAM_BIN)/kubelet  ## upstream's binaries next to ours, and the adoption of kubeadm clusters
+UPSTREAM_OLDER_BIN ?= .cache/upstream-older/bin
+.cache/upstream-older/bin/kubelet:
+	@command -v micromamba >/dev/null || { echo "install micromamba, or set UPSTREAM_OLDER_BIN to a directory with the previous minor version"; exit 1; }
+	micromamba create -q -y -p $(CURDIR)/.cache/upstream-older -c conda-forge kubernetes-server=1.33.4 kubernetes-node=1.33.4
+
+test-upstream: $(STAMP) $(APT_STAMP) $(CLIENTS) $(UPSTREAM_BIN)/kubelet $(UPSTREAM_OLDER_BIN)/kubelet  ## upstream's binaries next to ours, and the adoption of kubeadm clusters
 	$(BIN)/pytest -q -rP tests/upstream
 
 OPENSEARCH ?= .cache/opensearch/bin/opensearch

@@ -26,6 +26,15 @@
         images: "{{ containerd_images }}"
       when: kubeforge_imports_images | default(false)
 
+- name: Prepare upstream's components
+  hosts: upstream
+  gather_facts: false
+  tags: [adopt_prepare]
+  tasks:
+    - name: Install upstream's binaries
+      kubeforge.machine.software:
+        packages: "{{ kubeforge_upstream | map('extract', kubeforge_software) }}"
+
 - name: Prepare the backup
   hosts: etcd
   gather_facts: false
@@ -61,6 +70,9 @@
   tasks:
     - name: Configure the controller manager
       ansible.builtin.import_role: {name: kube_controller_manager, tasks_from: configure, rolespec_validate: false}
+    - name: Configure the companion, which starts and stops with upstream's controller manager
+      ansible.builtin.import_role: {name: kube_controller_manager, tasks_from: companion_configure, rolespec_validate: false}
+      when: "'companion-controllers' in kubeforge_features"
     - name: Configure the scheduler
       ansible.builtin.import_role: {name: kube_scheduler, tasks_from: configure, rolespec_validate: false}
     - name: Replace the controller manager and the scheduler

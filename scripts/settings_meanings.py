@@ -482,7 +482,7 @@ SECTIONS = (
     Section(
         "Upstream's binaries",
         {
-            "upstream.version": "Their Kubernetes version, 1.34 or newer.",
+            "upstream.version": "Their Kubernetes version, 1.33 or newer.",
             "upstream.path": "The directory that has them. Without it, the release archive is downloaded.",
             "upstream.components": "The components that run upstream's binary.",
             "upstream.machines": "The same list for single machines, by name. It replaces `components`.",

@@ -3,6 +3,7 @@
 `RELEASE_BUILDS` names a directory with your own builds of etcd, containerd, runc and the CNI plugins, named
 and laid out like the release files. Without it, tests download the pinned releases.
 `UPSTREAM_BIN` names a directory with upstream's Kubernetes binaries, kubeadm and coredns.
+`UPSTREAM_OLDER_BIN` names one with the previous minor version.
 """
 
 import contextlib
@@ -18,12 +19,15 @@ from kubeforge.config import software
 from kubeforge.stages.bundle import cache
 
 UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[1] / ".cache/upstream/bin")
+UPSTREAM_OLDER = Path(
+    os.environ.get("UPSTREAM_OLDER_BIN") or Path(__file__).parents[1] / ".cache/upstream-older/bin"
+)
 ARCH = software.ARCHITECTURES[platform.machine()]
 
 
-def upstream_version():
-    assert (UPSTREAM / "kubelet").exists(), f"{UPSTREAM} lacks upstream's binaries; run: make test-upstream"
-    return subprocess.check_output([UPSTREAM / "kubelet", "--version"], text=True).split()[-1].lstrip("v")
+def upstream_version(directory=UPSTREAM):
+    assert (directory / "kubelet").exists(), f"{directory} lacks upstream's binaries; run: make test-upstream"
+    return subprocess.check_output([directory / "kubelet", "--version"], text=True).split()[-1].lstrip("v")
 
 
 class _QuietHandler(http.server.SimpleHTTPRequestHandler):

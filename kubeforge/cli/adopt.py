@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common, init_from
+from kubeforge.cli import common, init_from, upstream_options
 from kubeforge.inventory import load, model
 from kubeforge.operations.rehearsal import report, runner
 from kubeforge.state import local as states
@@ -62,6 +62,14 @@ def adopt(
     skip_rehearsal: Annotated[
         bool, typer.Option("--skip-rehearsal", help="Do not rehearse the adoption on a copy of the cluster.")
     ] = False,
+    keep_upstream: Annotated[
+        bool,
+        typer.Option(
+            "--keep-upstream",
+            help="Let --plan write an inventory that keeps the cluster's version of upstream's binaries.",
+        ),
+    ] = False,
+    upstream_path: upstream_options.PathOption = None,
 ) -> None:
     """Take over a running kubeadm or kubespray cluster in place. Pods keep running, and --undo hands the
     cluster back until you run --finish."""
@@ -76,13 +84,22 @@ def adopt(
             "HOST, --output and --force need --plan; --key needs HOST; HOST cannot be combined with -i",
             hint="start with: kubeforge adopt --plan USER@HOST",
         )
+    output = output or (Path("inventory.yml") if host else None)
+    if (keep_upstream and not output) or (upstream_path and not keep_upstream):
+        raise errors.UsageError(
+            "--keep-upstream needs --plan with HOST or --output; --upstream-path needs --keep-upstream",
+            hint="start with: kubeforge adopt --plan --keep-upstream USER@HOST",
+        )
     if plan:
         source = _parse_host(host, key) if host else common.open_cluster(inventory)[0]
         _show_adoption_plan(
             source,
-            output or (Path("inventory.yml") if host else None),
+            output,
             force=force,
             rehearse=not skip_rehearsal,
+            upstream_path=upstream_options.path_setting(upstream_path, output)
+            if keep_upstream and output
+            else None,
         )
         return
     cluster_inventory, state = common.open_cluster(inventory)
@@ -171,11 +188,17 @@ def _parse_host(host: str, key: Path | None) -> model.Machine:
 
 
 def _inspect_cluster(
-    source: model.Machine | model.Inventory, known_hosts: Path | None = None, *, compare: bool = True
+    source: model.Machine | model.Inventory,
+    known_hosts: Path | None = None,
+    *,
+    compare: bool = True,
+    upstream_path: str | None = None,
 ) -> assessment.Assessment:
     with contextlib.closing(common.create_reporter()) as view:
         view.stage_started("inspect")
-        result = inspection.inspect_cluster(source, view.step, known_hosts, compare=compare)
+        result = inspection.inspect_cluster(
+            source, view.step, known_hosts, compare=compare, upstream_path=upstream_path
+        )
     if result.notes:
         common.print_lines(
             ["", "What changes or has no counterpart:", *(f"  {line}" for line in result.notes), ""]
@@ -207,20 +230,27 @@ def _run_rehearsal(inventory: model.Inventory, hosts: Sequence[model.Machine], k
 
 
 def _show_adoption_plan(
-    source: model.Machine | model.Inventory, output: Path | None, *, force: bool, rehearse: bool
+    source: model.Machine | model.Inventory,
+    output: Path | None,
+    *,
+    force: bool,
+    rehearse: bool,
+    upstream_path: str | None = None,
 ) -> None:
     if output:
         init_from.refuse_to_overwrite(output, force=force)
     with tempfile.TemporaryDirectory(prefix="kubeforge-adopt-") as directory:
         known_hosts = Path(directory, "known_hosts")
-        result = _inspect_cluster(source, known_hosts, compare=output is None)
+        result = _inspect_cluster(source, known_hosts, compare=output is None, upstream_path=upstream_path)
         common.print_lines(f"Risk: {risk}" for risk in result.risks)
         if output:
             init_from.save(output, result.inventory)
             common.print_lines([f"Wrote {output}."])
+        if upstream_path == "":
+            common.print_lines([upstream_options.CHECKSUM_HINT])
         _raise_if_blocked(result)
         condition, option = "", "" if rehearse else " --skip-rehearsal"
-        if rehearse:
+        if rehearse and not result.keeps_upstream:
             inventory = load.load(output, strict=False) if output else source
             assert isinstance(inventory, model.Inventory)  # With HOST, there is always an output.
             hosts = source.control_plane if isinstance(source, model.Inventory) else (source,)
@@ -251,6 +281,7 @@ def _begin_adoption(
     _raise_if_blocked(result)
     if (
         rehearse
+        and not result.keeps_upstream
         and _run_rehearsal(inventory, inventory.control_plane, state.known_hosts)
         and not accept_destructive
     ):

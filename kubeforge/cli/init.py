@@ -11,8 +11,8 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors, resources
-from kubeforge.cli import common, init_from
-from kubeforge.config import providers
+from kubeforge.cli import common, init_from, upstream_options
+from kubeforge.config import providers, upstream
 from kubeforge.inventory import this_computer
 
 DEFAULT_TEMPLATE = "templates/inventory.yml"
@@ -75,6 +75,16 @@ def init(
             help="Write an inventory for a single-node cluster on this computer, without SSH.",
         ),
     ] = False,
+    upstream_version: Annotated[
+        str,
+        typer.Option(
+            "--upstream",
+            metavar="VERSION",
+            help="Run upstream's binaries of this Kubernetes version instead of KubeForge's components.",
+            show_default=False,
+        ),
+    ] = "",
+    upstream_path: upstream_options.PathOption = None,
 ) -> None:
     """Write a commented inventory for your machines, VMs or a cloud, or convert another installer's file."""
     if provider and provider not in _PROVIDERS:
@@ -84,6 +94,11 @@ def init(
     if corefile and not origin:
         raise errors.ConfigError(
             ["--corefile requires --from"], hint="run: kubeforge init --from KIND FILE --corefile FILE"
+        )
+    if origin and (upstream_version or upstream_path):
+        raise errors.ConfigError(
+            ["--upstream cannot be combined with --from"],
+            hint="add the setting upstream to the converted inventory; see docs/upstream.md",
         )
     if origin:
         if provider:
@@ -96,17 +111,19 @@ def init(
             [f"{file} is ignored, because --output names the file to write; to convert it, add --from"]
         )
     init_from.refuse_to_overwrite(target, force=force)
+    binaries = upstream_options.settings_for(upstream_version, upstream_path, target)
+    if binaries.version and not binaries.path:
+        common.print_lines([upstream_options.CHECKSUM_HINT])
     if this_machine:
-        _write_for_this_computer(target)
+        _write_for_this_computer(target, binaries)
         return
-    init_from.save_with_schema(
-        target, _template_for_provider(provider) if provider else resources.path(DEFAULT_TEMPLATE).read_text()
-    )
+    text = _template_for_provider(provider) if provider else resources.path(DEFAULT_TEMPLATE).read_text()
+    init_from.save_with_schema(target, upstream_options.add_to_template(text, binaries))
     todo_hint = _FIRST_EDITS.get(provider, "Set the region, and restrict ssh_from and api_from")
     common.print_lines([f"Wrote {target}. {todo_hint}, then run: {init_from.plan_command(target)}"])
 
 
-def _write_for_this_computer(target: Path) -> None:
+def _write_for_this_computer(target: Path, binaries: upstream.UpstreamSettings) -> None:
     try:
         addresses = this_computer.addresses()
     except OSError as error:
@@ -123,7 +140,7 @@ def _write_for_this_computer(target: Path) -> None:
     if ":" in addresses[0]:
         text += "\n      # This computer has no IPv4 route.\n      pod_cidr: fd00:10:244::/56\n"
         text += "      service_cidr: fd00:10:96::/112\n"
-    init_from.save_with_schema(target, text)
+    init_from.save_with_schema(target, upstream_options.add_to_template(text, binaries))
     option = "" if target == Path("inventory.yml") else f" -i {shlex.quote(str(target))}"
     common.print_lines(
         [f"Wrote {target} for the node {name} at {addresses[0]}. Install it with: kubeforge up{option}"]

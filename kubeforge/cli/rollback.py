@@ -1,28 +1,37 @@
-"""`kubeforge rollback`: returns the cluster to the release from before the last upgrade."""
+"""`kubeforge rollback`: returns to the release or Kubernetes version from before the last upgrade."""
 
 from __future__ import annotations
 
+import contextlib
 from typing import Annotated
 
 import typer
 
+from kubeforge import errors
 from kubeforge.cli import common
+from kubeforge.inventory import model
+from kubeforge.operations.upgrade import kubernetes_rollback, waves
 from kubeforge.operations.upgrade import rollback as rollouts
-from kubeforge.operations.upgrade import waves
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import session
+from kubeforge.workflows import pipeline
+from kubeforge.workflows.plan import stage as planning
+
+_KUBERNETES_STAGES = ("preflight", "pki", "bundle", "converge", "builtin_objects", "verify")
 
 
 def rollback(
     inventory: common.InventoryOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Return to the release from before the last upgrade, in a rolling update. Data is not changed."""
+    """Return to the release or Kubernetes version from before the last upgrade, in a rolling update."""
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_converged(cluster_inventory, state)
     connected_inventory = provisioning.with_connections(cluster_inventory, state)
-    with common.working(cluster_inventory, state, "rollback"):
+    with common.working(cluster_inventory, state, "rollback") as active_session:
         view = common.create_reporter()
         try:
             view.stage_started("preflight")
@@ -31,6 +40,9 @@ def rollback(
             )
         finally:
             view.close()
+        if older_version := kubernetes_rollback.find_rollback(connected_inventory, facts_by_name, state):
+            _roll_back_kubernetes(connected_inventory, state, active_session, older_version, yes=yes)
+            return
         target_release = rollouts.plan_rollback(
             connected_inventory, facts_by_name, identity.cluster_fingerprint(state)
         )
@@ -46,6 +58,7 @@ def rollback(
             ),
             soft_wrap=True,
         )
+        common.print_lines(rollouts.describe_dropped_data(connected_inventory, state, target_release))
         if not yes and not typer.confirm("Roll back?"):
             common.exit_declined("nothing was changed")
         view = common.create_reporter()
@@ -61,4 +74,45 @@ def rollback(
             "for further changes, because this one's `up` would upgrade it again."
         ),
         soft_wrap=True,
+    )
+
+
+def _roll_back_kubernetes(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    active_session: session.Session,
+    target: kubernetes_rollback.Rollback,
+    *,
+    yes: bool,
+) -> None:
+    """Run the stages of `up` with the older binaries that the machines have kept."""
+    if planning.plan_departures(inventory, state):
+        raise errors.StateError(
+            "the inventory removes machines, which a rollback does not do", hint="put them back first"
+        )
+    stages = tuple(stage for stage in pipeline.STAGES if stage.name in _KUBERNETES_STAGES)
+    common.print_lines(
+        [
+            f"Rollback from Kubernetes {target.now} to {target.to}, with the API servers last. The "
+            "inventory's other settings are applied as they are.",
+            *kubernetes_rollback.describe_dropped_data(inventory, state, target),
+        ]
+    )
+    if not yes and not typer.confirm("Roll back?"):
+        common.exit_declined("nothing was changed")
+    with contextlib.closing(common.create_reporter()) as view:
+        context = pipeline.Context(
+            state=state,
+            reporter=view,
+            now=common.now(),
+            held=active_session,
+            risks_confirmed=True,
+            kept_packages=target.packages,
+        )
+        pipeline.run(context, kubernetes_rollback.with_version(inventory, target.to), stages)
+    common.print_lines(
+        [
+            f"Cluster {inventory.settings.name} runs Kubernetes {target.to}. Set upstream.version and its "
+            "binaries back in the inventory, because `up` would upgrade it again."
+        ]
     )

@@ -10,8 +10,10 @@ Component = Literal["kube-apiserver", "kube-controller-manager", "kube-scheduler
 COMPONENTS: tuple[str, ...] = get_args(Component)
 CONTROL_PLANE = COMPONENTS[:3]
 Selection = tuple[Literal["all", Component], ...]
-OLDEST_VERSION = (1, 34)
-"""The oldest Kubernetes version that can run next to ours, or be adopted."""
+OLDEST_VERSION = (1, 33)
+"""The oldest Kubernetes version whose binaries can be installed."""
+OLDEST_REPLACED_VERSION = (1, 34)
+"""The oldest version of a cluster whose components `adopt` replaces with ours."""
 
 
 class UpstreamSettings(msgspec.Struct, frozen=True, kw_only=True):

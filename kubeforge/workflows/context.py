@@ -20,6 +20,7 @@ from kubeforge.stages.converge import selection
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import facts
+from kubeforge.stages.software import stage as software_stage
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 from kubeforge.state.remote import session
@@ -29,6 +30,7 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     """What every stage may use.
 
     `held` is the cluster-wide lock that administrators share. `start_empty` allows a lost datastore.
+    `kept_packages` are those that a rollback finds on the machines.
     """
 
     state: states.ClusterState
@@ -38,6 +40,7 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     risks_confirmed: bool = False
     start_empty: bool = False
     scope: selection.Scope = selection.Scope()
+    kept_packages: software_stage.PackagesByMachine = {}
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,7 +14,7 @@ from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
-from kubeforge.operations.upgrade import draining, etcd, os_updates, upgrade
+from kubeforge.operations.upgrade import draining, etcd, kubernetes_version, os_updates, upgrade
 from kubeforge.stages.addons import dns_pods
 from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhook_cleanup as webhooks
@@ -94,6 +94,12 @@ def run_converge(context: Context, outcome: Outcome) -> Outcome:
     """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
     _register_deleted_nodes(context, outcome)
     _publish_state(context, outcome)
+    if outcome.software.switch.changes_minor_version:
+        converge.write_ansible_inventory(outcome.inventory, context.state, outcome.bundles)
+        backup = kubernetes_version.save_backup(
+            outcome.inventory, context.state, outcome.facts, context.reporter.step, context.now
+        )
+        context.reporter.note(f"Backup from before the change of the Kubernetes version: {backup}")
     _migrate_datastore(context, outcome)
     stop = threading.Event()
     token = outcome.pki.bootstrap_token if outcome.pki else ""
@@ -102,7 +108,7 @@ def run_converge(context: Context, outcome: Outcome) -> Outcome:
             builtin_objects.apply_when_api_ready, outcome.inventory, context.state, token, stop
         )
         try:
-            result = _roll_out_roles(context, outcome)
+            result = _roll_out_in_phases(context, outcome)
         finally:
             stop.set()
     return update_outcome(outcome, converge=result, addons=early_apply.result())
@@ -117,7 +123,21 @@ def _register_deleted_nodes(context: Context, outcome: Outcome) -> None:
         )
 
 
-def _roll_out_roles(context: Context, outcome: Outcome) -> converge.Result:
+def _roll_out_in_phases(context: Context, outcome: Outcome) -> converge.Result:
+    """Apply the roles, in two rollouts if API servers and their clients get another minor version."""
+    phases = outcome.software.switch.phases
+    drains = kubernetes_version.nodes_to_drain(outcome.inventory, outcome.software.switch)
+    if len(phases) < 2:
+        return _roll_out_roles(context, outcome, drains)
+    has_kubelets_first = any(change.component == "kubelet" for change in phases[0])
+    with kubernetes_version.holding_back(phases[1], outcome.facts, context.state):
+        first_result = _roll_out_roles(context, outcome, drains if has_kubelets_first else ())
+    result = _roll_out_roles(context, outcome, () if has_kubelets_first else drains)
+    counts = {name: count + first_result.changed[name] for name, count in result.changed.items()}
+    return msgspec.structs.replace(result, changed=counts)
+
+
+def _roll_out_roles(context: Context, outcome: Outcome, drains: Sequence[str] = ()) -> converge.Result:
     inventory, state, fingerprint = (
         outcome.inventory,
         context.state,
@@ -135,6 +155,7 @@ def _roll_out_roles(context: Context, outcome: Outcome) -> converge.Result:
         has_etcd=has_etcd,
         switch=outcome.software.switch,
         scope=context.scope,
+        drains=drains,
         opens_firewalls=any(
             context.scope.includes_machine(name)
             and not ownership.belongs_to_cluster(machine_facts, fingerprint)

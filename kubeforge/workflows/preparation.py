@@ -137,7 +137,12 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     )
     _warn_about_firewalls(context, outcome, fingerprint)
     pending_changes = software.prepare_software_changes(
-        inventory, facts_by_name, context.state, lambda text: context.reporter.step("", text)
+        inventory,
+        facts_by_name,
+        context.state,
+        lambda text: context.reporter.step("", text),
+        limit=context.scope.limit,
+        kept_packages=context.kept_packages,
     )
     leaving_names = [*(member.name for member in (*early_removals, *late_removals)), *outcome.leaving]
     limited_runs.check(

@@ -264,6 +264,21 @@ def test_adoption_undo_restores_the_files_and_restarts_no_container(cluster):
     assert cluster.files() == cluster.original_files
 
 
+def test_adoption_can_keep_upstream_binaries_and_be_undone(cluster):
+    version = releases.upstream_version()
+    busy.update_settings(
+        cluster, upstream={"version": version, "path": str(releases.UPSTREAM), "components": ["all"]}
+    )
+    try:
+        busy.run_without_disruption(cluster, "adopt", "--yes")
+        cluster.assert_works(version)
+        assert cluster.kubeadm.shell("cp1", "systemctl is-active companion-controllers").strip() == "active"
+        busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
+    finally:
+        busy.update_settings(cluster, upstream={})
+    assert cluster.files() == cluster.original_files
+
+
 def test_killed_adoption_resumes_and_finishes(cluster):
     command = [*kubeforge_command(), "adopt", "--yes", "-i", cluster.inventory]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:

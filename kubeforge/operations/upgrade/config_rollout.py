@@ -40,11 +40,13 @@ def run(
     switch: switching.Switch | None = None,
     scope: selection.Scope | None = None,
     opens_firewalls: bool = False,
+    drains: Collection[str] = (),
 ) -> converge.Result:
     """Converge the machines that need it.
 
     With `has_etcd`, a machine holds etcd data, so no new etcd cluster may be started. With `opens_firewalls`,
-    the machines outside the limit get new firewall rules, because they have to accept a new machine.
+    the machines outside the limit get new firewall rules, because they have to accept a new machine. The
+    nodes in `drains` are drained before their wave.
 
     Raises: errors.ConvergeError, errors.VerifyError; the hint says which machines were changed.
     """
@@ -52,7 +54,7 @@ def run(
     inputs = role_inputs.role_input_digests(
         converge.write_ansible_inventory(inventory, state, bundle_of), state.root
     )
-    config_rollout = _Rollout(inventory, state, progress, has_etcd, switch)
+    config_rollout = _Rollout(inventory, state, progress, has_etcd, switch, drains)
     if opens_firewalls and (
         out_of_scope := tuple(
             machine.name for machine in inventory.machines if not scope.includes_machine(machine.name)
@@ -94,9 +96,10 @@ class _Rollout:
         progress: rollout.Progress,
         has_etcd: bool,
         switch: switching.Switch | None,
+        drains: Collection[str] = (),
     ) -> None:
         self._inventory, self._state, self._progress = inventory, state, progress
-        self._has_etcd, self._setting_switch = has_etcd, switch
+        self._has_etcd, self._setting_switch, self._drains = has_etcd, switch, drains
         self.change_counts = Counter[str]()
 
     def run_playbook(
@@ -132,7 +135,7 @@ class _Rollout:
     def _roll_out_waves(
         self, selected_work: selection.Selection, units: dict[str, set[str]], variables: dict[str, object]
     ) -> None:
-        nodes_to_drain = [name for name in units if DRAIN in units[name]]
+        nodes_to_drain = [name for name in units if DRAIN in units[name] or name in self._drains]
         if nodes_to_drain and self._inventory.settings.upgrade.drain == "never":
             raise errors.ConvergeError(
                 f"pods on {', '.join(nodes_to_drain)} have exclusive CPUs or pinned memory, so the new "
@@ -195,7 +198,7 @@ def plan_waves(
 ) -> tuple[waves.Wave, ...]:
     """Return the waves of an upgrade, but with one worker ahead: workers can have settings that no
     control-plane machine has tested. A switch to or from upstream's binaries goes one machine at a time."""
-    if switch and switch.changes:
+    if switch and not switch.is_only_minor_change:
         return waves.plan_waves(inventory.machines, names, 1, back=switch.nodes_first)
     workers = [
         machine.name

@@ -8,10 +8,12 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import draining, rollout, upgrade
+from kubeforge.operations.upgrade import api_usage, draining, rollout, upgrade
 from kubeforge.operations.upgrade.waves import Wave, plan_waves
+from kubeforge.stages.bundle import release
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
+from kubeforge.stages.software import version_skew
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -61,6 +63,14 @@ def plan_rollback(
         sorted({releases[name] for name in previous_releases if name in releases} - set(targets))
     )
     return Rollback(now=current_release or "an unfinished upgrade", to=targets[0], waves=waves)
+
+
+def describe_dropped_data(
+    inventory: model.Inventory, state: states.ClusterState, rollback: Rollback
+) -> list[str]:
+    """Return what the previous release's API servers would drop, if it has an older Kubernetes version."""
+    now, target = map(version_skew.minor_version_of_release, (release.release_name(), rollback.to))
+    return api_usage.compatibility_findings(inventory, state, now, target) if target < now else []
 
 
 def run(

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import etcd, upgrade
+from kubeforge.inventory import upstream as selection
+from kubeforge.operations.upgrade import api_usage, etcd, kubernetes_version, upgrade
 from kubeforge.stages.preflight import facts
-from kubeforge.stages.software import downloads, stage, switching
+from kubeforge.stages.software import downloads, stage, switching, version_skew
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -27,10 +28,15 @@ def prepare_software_changes(
     facts_by_machine: Mapping[str, facts.Facts],
     state: states.ClusterState,
     progress: downloads.Progress,
+    *,
+    limit: Collection[str] | None = None,
+    kept_packages: stage.PackagesByMachine | None = None,
 ) -> Changes:
     """Provide the packages and return the changes. No machine is touched.
 
-    Raises: errors.BundleError, errors.ConfigError.
+    `limit` has the only machines that the run may change. The machines already have the `kept_packages`.
+
+    Raises: errors.BundleError, errors.ConfigError, errors.UsageError.
     """
     programs = {name: machine_facts.programs for name, machine_facts in facts_by_machine.items()}
     switch_plan = switching.plan_switch(
@@ -38,18 +44,56 @@ def prepare_software_changes(
     )
     if switch_plan.problems:
         raise errors.ConfigError(switch_plan.problems, hint="nothing was installed")
-    if switch_plan.changes and upgrade.plan_upgrade(
-        inventory, facts_by_machine, identity.cluster_fingerprint(state)
-    ):
+    if problem := kubernetes_version.limit_problem(switch_plan, limit):
+        raise errors.UsageError(f"--limit cannot be used, because {problem}", hint="run it without --limit")
+    release_upgrade = upgrade.plan_upgrade(inventory, facts_by_machine, identity.cluster_fingerprint(state))
+    if switch_plan.changes and release_upgrade:
         # An upgrade neither goes one machine at a time nor reverts a machine that fails.
         raise errors.ConfigError(
             ["KubeForge cannot be upgraded in the same run that changes the upstream setting"],
             hint="run kubeforge up with the previous value first",
         )
+    api_minors = (*switch_plan.api_minors, *_own_api_minors(inventory, release_upgrade))
     stage.run(
         inventory,
         {name: machine_facts.arch for name, machine_facts in facts_by_machine.items()},
         state,
         progress,
+        kept_packages,
     )
+    if api_minors:
+        progress("checking which APIs the cluster uses")
+        findings = (
+            finding
+            for old, new in api_minors
+            for finding in api_usage.compatibility_findings(inventory, state, old, new)
+        )
+        switch_plan = msgspec.structs.replace(
+            switch_plan, risks=(*switch_plan.risks, *dict.fromkeys(findings))
+        )
     return Changes(etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress), switch_plan)
+
+
+def _own_api_minors(
+    inventory: model.Inventory, release_upgrade: upgrade.Upgrade | None
+) -> Iterator[tuple[int, int]]:
+    """Yield the old and new minor versions of our API servers, if a release of KubeForge changes them.
+
+    Raises: errors.ConfigError if it would skip one.
+    """
+    if release_upgrade is None:
+        return
+    new = version_skew.minor_version_of_release(release_upgrade.to)
+    old_minors = {
+        version_skew.minor_version_of_release(release_upgrade.releases[machine.name])
+        for machine in inventory.control_plane
+        if machine.name in release_upgrade.releases
+        and "kube-apiserver" not in selection.upstream_components(inventory, machine)
+    }
+    for old in sorted(old_minors - {new}):
+        if problem := version_skew.skipped_version_problem("the cluster", old, new):
+            release = version_skew.FIRST_RELEASES[old + 1]
+            raise errors.ConfigError(
+                [problem], hint=f"KubeForge {release} has that version; nothing was changed"
+            )
+        yield old, new

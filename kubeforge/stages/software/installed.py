@@ -28,10 +28,11 @@ _VERSION_LINE_PATTERN = re.compile(r"version-(etcd|containerd)=v?([0-9]+\.[0-9]+
 
 
 class Program(msgspec.Struct, frozen=True):
-    """What a unit runs. Our own services have no version here."""
+    """What a unit runs. Our own services have no version here. Upstream's components have a `directory`."""
 
     version: str = ""
     from_archive: bool = False
+    directory: str = ""
 
 
 def parse(lines: Iterable[str]) -> dict[str, Program]:
@@ -43,7 +44,8 @@ def parse(lines: Iterable[str]) -> dict[str, Program]:
         elif line.startswith("program="):
             name, _, path = line.removeprefix("program=").partition(" ")
             match = _PACKAGE_PATH_PATTERN.match(path)
-            programs[name] = Program(match[1], True) if match else programs.get(name, Program())
+            directory = match[0].rstrip("/") if match and name in upstream.COMPONENTS else ""
+            programs[name] = Program(match[1], True, directory) if match else programs.get(name, Program())
     return programs
 
 

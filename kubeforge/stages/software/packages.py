@@ -41,6 +41,11 @@ class Package(msgspec.Struct, frozen=True, kw_only=True):
     program: str
 
 
+def installed_package(name: str, version: str, directory: str) -> Package:
+    """Return a package that its machine already has, so that it needs no archive."""
+    return Package(archive="", sha256="", directory=directory, version=version, program=name)
+
+
 def build_package(
     name: str, release: software.Release, file: Path, checksum: str, store: cache.Cache
 ) -> Package:

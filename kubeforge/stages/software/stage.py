@@ -99,17 +99,26 @@ def run(
     architectures: Mapping[str, str],
     state: states.ClusterState,
     progress: downloads.Progress,
+    kept: PackagesByMachine | None = None,
 ) -> None:
-    """Provide all packages, and record them for the generated Ansible inventory."""
+    """Provide all packages, and record them for the generated Ansible inventory.
+
+    The machines already have those in `kept`.
+    """
     get_package = functools.cache(functools.partial(fetch_package, inventory, progress=progress))
     by_machine = {
         machine: {
-            name: get_package(name, version, architectures[machine])
+            name: (kept or {}).get(machine, {}).get(name)
+            or get_package(name, version, architectures[machine])
             for name, version in desired_versions.items()
         }
         for machine, desired_versions in package_versions(inventory).items()
         if desired_versions
     }
+    write(state, by_machine)
+
+
+def write(state: states.ClusterState, by_machine: PackagesByMachine) -> None:
     states.write_atomic(state.ansible_dir / _FILE, msgspec.json.encode(by_machine))
 
 

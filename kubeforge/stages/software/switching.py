@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from kubeforge.config import node_storage, software, upstream
+from kubeforge.config import software, upstream
 from kubeforge.inventory import model
 from kubeforge.inventory import upstream as selection
 from kubeforge.stages.software import installed, version_skew
@@ -16,16 +16,41 @@ Layout = dict[tuple[str, str], str]
 _API, _CONTROLLERS = "kube-apiserver", "kube-controller-manager"
 
 
-class Switch(msgspec.Struct, frozen=True, kw_only=True):
-    """A planned switch between our components and upstream's.
+class MinorChange(msgspec.Struct, frozen=True):
+    """One of upstream's binaries on a machine that gets another minor version."""
 
-    `changes` pairs a machine with a sentence. The user must confirm `risks`.
+    machine: str
+    component: str
+    old: str
+    new: str
+
+    @property
+    def minors(self) -> tuple[int, int]:
+        return software.parse_version(self.old)[1], software.parse_version(self.new)[1]
+
+
+class Switch(msgspec.Struct, frozen=True, kw_only=True):
+    """A planned switch between our components and upstream's, or between versions of upstream's.
+
+    `changes` pairs a machine with a sentence. The user must confirm `risks`. `api_minors` has the API
+    servers' old and new minor versions, where they differ. Each of `phases` must finish before the next one.
     """
 
     changes: tuple[tuple[str, str], ...] = ()
     risks: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
     nodes_first: bool = False
+    api_minors: tuple[tuple[int, int], ...] = ()
+    phases: tuple[tuple[MinorChange, ...], ...] = ()
+
+    @property
+    def changes_minor_version(self) -> bool:
+        return bool(self.api_minors or self.phases)
+
+    @property
+    def is_only_minor_change(self) -> bool:
+        """Whether every change is to another minor version of upstream's binary."""
+        return sum(map(len, self.phases)) == len(self.changes)
 
 
 def plan_switch(
@@ -44,28 +69,35 @@ def plan_switch(
     old_versions = {
         key: programs[key[0]][key[1]].version for key in new_versions if key[1] in programs[key[0]]
     }
-    if not old_versions and any(new_versions.values()):
-        problem = (
-            "a new cluster needs our control plane to create its roles and approve its kubelets' "
-            "certificates; run kubeforge up without the upstream setting first"
-        )
-        return Switch(problems=(problem,))
     changed_keys = [key for key in old_versions if old_versions[key] != new_versions[key]]
-    if not changed_keys:
+    if not changed_keys and (old_versions or not version):
         return Switch()
 
+    def minor_of(version: str) -> int:
+        return software.parse_version(version or inventory.settings.kubernetes_version)[1]
+
     def minor_versions(layout: Layout, component: str) -> set[int]:
-        default = inventory.settings.kubernetes_version
-        return {
-            software.parse_version(version or default)[1]
-            for (_, name), version in layout.items()
-            if name == component
-        }
+        return {minor_of(version) for (_, name), version in layout.items() if name == component}
 
     old, new = minor_versions(old_versions, _API), minor_versions(new_versions, _API)
     risks = list(version_skew.apiserver_skew_risks(min(old | new), max(old | new)))
     for name in upstream.COMPONENTS[1:]:
         risks += version_skew.client_skew_risks(name, minor_versions(new_versions, name), new)
+    if not old_versions:
+        # A new cluster has no tokens to lose.
+        return Switch(risks=(*risks, *_unavailable_features(inventory, new_versions, is_new=True)))
+    minor_changes = [
+        MinorChange(*key, old_versions[key], version)
+        for key in changed_keys
+        if old_versions[key] and new_versions[key] and minor_of(old_versions[key]) != minor_of(version)
+    ]
+    joining_names = sorted({key[0] for key in new_versions.keys() - old_versions.keys() if new_versions[key]})
+    if problems := tuple(_minor_change_problems(minor_changes, joining_names)):
+        return Switch(problems=problems)
+    risks += _minor_change_risks(inventory, minor_changes)
+    api_minors = {
+        (minor_of(old_versions[key]), minor_of(new_versions[key])) for key in changed_keys if key[1] == _API
+    }
     known_losses = set(_unavailable_features(inventory, old_versions))
     risks += [
         lost_feature
@@ -93,34 +125,70 @@ def plan_switch(
         ),
         risks=tuple(risks),
         nodes_first=bool(old) and min(new) < min(old),
+        api_minors=tuple(sorted(pair for pair in api_minors if pair[0] != pair[1])),
+        phases=_order_by_skew_policy(minor_changes),
     )
+
+
+def _is_upgrade(changes: Sequence[MinorChange]) -> bool:
+    return any(change.minors[0] < change.minors[1] for change in changes)
+
+
+def _order_by_skew_policy(changes: Sequence[MinorChange]) -> tuple[tuple[MinorChange, ...], ...]:
+    """No client may be newer than an API server, so those go first in an upgrade and last in a downgrade."""
+    servers = tuple(change for change in changes if change.component == _API)
+    clients = tuple(change for change in changes if change.component != _API)
+    return tuple(filter(None, (servers, clients) if _is_upgrade(changes) else (clients, servers)))
+
+
+def _minor_change_problems(changes: Sequence[MinorChange], joining_names: Sequence[str]) -> Iterator[str]:
+    for minors in sorted({change.minors for change in changes}):
+        components = dict.fromkeys(change.component for change in changes if change.minors == minors)
+        if problem := version_skew.skipped_version_problem(", ".join(components), *minors):
+            yield problem
+    if joining_names and _is_upgrade([change for change in changes if change.component == _API]):
+        yield (
+            f"{', '.join(joining_names)} would join with Kubernetes {changes[0].new} before the API servers "
+            "have it; add machines and change upstream.version in separate runs"
+        )
+
+
+def _minor_change_risks(inventory: model.Inventory, changes: Sequence[MinorChange]) -> Iterator[str]:
+    """A minor version is always confirmed, so that neither a typo nor `watch` changes it."""
+    if not changes:
+        return
+    old_versions = ", ".join(sorted({change.old for change in changes}))
+    verb = "upgraded" if _is_upgrade(changes) else "downgraded"
+    yield f"Kubernetes is {verb} from {old_versions} to {changes[0].new}."
+    if any(change.component == "kubelet" for change in changes):
+        yield (
+            "Each node is drained before its kubelet changes, which restarts its pods."
+            if inventory.settings.upgrade.drain == "always"
+            else "The kubelets change under running pods. Kubernetes supports that only for patch releases; "
+            "set upgrade.drain: always to drain each node first."
+        )
 
 
 def _implementation_label(version: str) -> str:
     return f"upstream {version}" if version else "KubeForge"
 
 
-def _unavailable_features(inventory: model.Inventory, layout: Layout) -> Iterator[str]:
+def _unavailable_features(
+    inventory: model.Inventory, layout: Layout, *, is_new: bool = False
+) -> Iterator[str]:
     """Yield the features that do not work in a layout, because only our services have them."""
     settings = inventory.settings
     upstream_names = {name for (_, name), version in layout.items() if version}
     builtin_names = {name for (_, name), version in layout.items() if not version}
-    if _API in upstream_names:
-        yield "Upstream's API server rejects the user tokens of `kubeforge kubeconfig --user`."
+    if _API in upstream_names and not is_new:
+        yield (
+            "Upstream's API server rejects the user tokens of `kubeforge kubeconfig --user`. Issue new "
+            "kubeconfigs with --certificate."
+        )
     if _API not in builtin_names and _CONTROLLERS in builtin_names:
         yield (
             "ResourceQuota usage is not recalculated, because that takes either our API server or upstream's "
             "controller manager. Switch the controller manager too."
-        )
-    if _CONTROLLERS in upstream_names:
-        features = ["VolumeSnapshots", "backup metrics"]
-        features += ["the status of Ingresses and Gateways"] if settings.gateway.enabled else []
-        if node_storage.is_enabled(settings.node_storage, settings.provider):
-            features.append("the placement of local PVCs that bind immediately")
-        yield f"While upstream's controller manager is the leader, these stop: {', '.join(features)}."
-        yield (
-            "Upstream's controller manager does not approve new or renewed certificates for kubelet serving "
-            "and for our node services. Approve them with `kubectl certificate approve`."
         )
     for name in sorted(upstream_names):
         for flag in sorted(

@@ -7,7 +7,29 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kubeforge.config import upstream
+from kubeforge.config import software, upstream
+
+FIRST_RELEASES = {37: "0.1.0"}
+"""The first KubeForge release whose own components have each Kubernetes minor version."""
+
+
+def minor_version_of_release(release: str) -> int:
+    """Return the Kubernetes minor version of our components in a release such as `0.4.0+1a2b3c`."""
+    number = software.parse_version(release)
+    return max(
+        (minor for minor, first in FIRST_RELEASES.items() if software.parse_version(first) <= number),
+        default=min(FIRST_RELEASES),
+    )
+
+
+def skipped_version_problem(what: str, old: int, new: int) -> str:
+    """Return why `what` cannot go from the minor version `old` to `new` in one run, or ""."""
+    if abs(new - old) <= 1:
+        return ""
+    return (
+        f"{what} cannot go from Kubernetes 1.{old} to 1.{new}, because the version skew policy does not "
+        f"allow skipping a minor version; go to 1.{old + (1 if new > old else -1)} first"
+    )
 
 
 def apiserver_skew_risks(oldest: int, newest: int) -> Iterator[str]:

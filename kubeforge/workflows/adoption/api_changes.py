@@ -23,13 +23,19 @@ from kubeforge.workflows.adoption import objects
 LABEL = "kubeforge.io/adopted"
 _REQUIRED_RBAC_NAMES = ("kubeforge-machines", "kubeforge:machines", "kubeforge:kubelet-api-admin")
 """What our control plane needs. The other built-in objects replace kubeadm's, and wait for `--finish`."""
+_UPSTREAM_ROLE_PREFIX = "kubeforge:upstream:"
+"""These exist only if the cluster keeps upstream's API server."""
 
 
 def _required_rbac_objects(inventory: model.Inventory) -> list[meta.Object]:
     rendered_objects = manifests.render(
         resources.path("templates/addons"), manifests.template_values(inventory, b"", "", "")
     )
-    return [obj for obj in rendered_objects if meta.name_of(obj) in _REQUIRED_RBAC_NAMES]
+    return [
+        obj
+        for obj in rendered_objects
+        if meta.name_of(obj) in _REQUIRED_RBAC_NAMES or meta.name_of(obj).startswith(_UPSTREAM_ROLE_PREFIX)
+    ]
 
 
 async def read_kube_proxy_fields(api: rest.Client) -> dict[str, Any]:

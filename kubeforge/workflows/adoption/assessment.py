@@ -36,7 +36,6 @@ _IMMUTABLE_SETTINGS = (
         "api.vip",
         "service_cidr",
         "cluster_domain",
-        "upstream",
     ),
     *("cgroup_driver", "container_runtime", "network.plugin", "dns.provider", "kube_proxy", "proxy_mode"),
     *("encryption_at_rest", "hardening", "software.source"),
@@ -48,7 +47,8 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     """The derived inventory and keys of a cluster, and the findings about adopting it.
 
     `inventory` is YAML text. `pki` has the files for the state's directory of that name.
-    `etcd_directories` has the machines whose etcd data is in an unusual directory.
+    `etcd_directories` has the machines whose etcd data is in an unusual directory. If the cluster
+    `keeps_upstream`, its components do not change, so there is nothing to rehearse.
     """
 
     inventory: str
@@ -58,6 +58,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     blockers: list[str]
     notes: list[str]
     risks: list[str]
+    keeps_upstream: bool = False
 
 
 def internal_addresses(node: meta.Object) -> list[str]:
@@ -69,13 +70,20 @@ def internal_addresses(node: meta.Object) -> list[str]:
     return list(by_family.values())
 
 
-def assess_cluster(surveys: Sequence[machines.Survey], cluster: objects.Objects) -> Assessment:
-    """Assess a cluster. At least one of `surveys` is a node with an API server."""
+def assess_cluster(
+    surveys: Sequence[machines.Survey], cluster: objects.Objects, upstream_path: str | None = None
+) -> Assessment:
+    """Assess a cluster. At least one of `surveys` is a node with an API server.
+
+    With an `upstream_path`, which is empty for downloads, the cluster keeps upstream's binaries.
+    """
     findings = Findings()
     by_name = {meta.name_of(node): node for node in cluster.nodes}
     servers = [machine_survey for machine_survey in surveys if control_plane.API in machine_survey.programs]
-    _check_machines(surveys, by_name, findings)
-    _check_api_objects(cluster, findings)
+    keeps_upstream = upstream_path is not None
+    _check_machines(surveys, by_name, findings, keeps_upstream=keeps_upstream)
+    if not keeps_upstream:
+        _check_api_objects(cluster, findings)
     converted_settings, files = control_plane.convert_to_settings(surveys, findings)
     kubelet_surveys = [
         machine_survey
@@ -104,6 +112,8 @@ def assess_cluster(surveys: Sequence[machines.Survey], cluster: objects.Objects)
         ),
         **converted_settings,
     }
+    if upstream_path is not None:
+        settings["upstream"] = _derive_upstream_settings(surveys, upstream_path, findings)
     if "pod_cidr" not in settings:
         settings["pod_cidr"] = _unused_pod_cidr(settings["service_cidr"])
         findings.notes.add("the cluster has no podSubnet, so pod_cidr is only a placeholder")
@@ -132,8 +142,28 @@ def assess_cluster(surveys: Sequence[machines.Survey], cluster: objects.Objects)
         },
         blockers=findings.blockers.render(),
         notes=findings.notes.render(),
-        risks=list(version_skew.apiserver_skew_risks(oldest_minor, _SUPPORTED_MINOR_VERSION[1])),
+        keeps_upstream=keeps_upstream,
+        risks=[]
+        if keeps_upstream
+        else list(version_skew.apiserver_skew_risks(oldest_minor, _SUPPORTED_MINOR_VERSION[1])),
     )
+
+
+def _derive_upstream_settings(
+    surveys: Sequence[machines.Survey], path: str, findings: Findings
+) -> dict[str, Any]:
+    """All components get the newest patch release among them, so they must have the same minor version."""
+    versions = {
+        software.parse_version(program.version)
+        for machine_survey in surveys
+        for name, program in machine_survey.programs.items()
+        if name != "etcd" and program.version
+    }
+    if len(minors := sorted({version[:2] for version in versions})) > 1:
+        names = " and ".join(".".join(map(str, minor)) for minor in minors)
+        findings.blockers.add(f"the cluster has Kubernetes {names}; finish its upgrade first")
+    version = ".".join(map(str, max(versions, default=())))
+    return {"version": version, **({"path": path} if path else {}), "components": ["all"]}
 
 
 def _unused_pod_cidr(service_cidr: str) -> str:
@@ -157,8 +187,13 @@ def _has_too_few_node_cidrs(settings: dict[str, Any], node_count: int) -> bool:
 
 
 def _check_machines(
-    surveys: Sequence[machines.Survey], by_name: dict[str, meta.Object], findings: Findings
+    surveys: Sequence[machines.Survey],
+    by_name: dict[str, meta.Object],
+    findings: Findings,
+    *,
+    keeps_upstream: bool = False,
 ) -> None:
+    oldest_version = upstream.OLDEST_VERSION if keeps_upstream else upstream.OLDEST_REPLACED_VERSION
     kubelet_machines = {
         machine_survey.machine.name for machine_survey in surveys if "kubelet" in machine_survey.programs
     }
@@ -178,16 +213,13 @@ def _check_machines(
             text = f"{machines.MANIFESTS} has only a part of the control plane; put the other manifests back"
             findings.blockers.add(text, name)
         for component, component_info in machine_survey.programs.items():
-            if (
-                component != "etcd"
-                and not upstream.OLDEST_VERSION
-                <= software.parse_version(component_info.version)[:2]
-                <= _SUPPORTED_MINOR_VERSION
-            ):
+            minor = software.parse_version(component_info.version)[:2]
+            if component != "etcd" and not oldest_version <= minor <= _SUPPORTED_MINOR_VERSION:
+                can_keep = upstream.OLDEST_VERSION <= minor < oldest_version
                 findings.blockers.add(
                     f"{component} has version {component_info.version or 'unknown'}, and only "
-                    f"1.{upstream.OLDEST_VERSION[1]} to 1.{_SUPPORTED_MINOR_VERSION[1]} can be adopted; "
-                    "upgrade the cluster",
+                    f"1.{oldest_version[1]} to 1.{_SUPPORTED_MINOR_VERSION[1]} can be adopted; "
+                    f"upgrade the cluster{', or pass --keep-upstream' if can_keep else ''}",
                     name,
                 )
         if machine_survey.has_renewal_timer:
@@ -290,6 +322,7 @@ def unsafe_inventory_differences(
         if values[0] != values[1]:
             value = json.dumps(values[1], default=str)
             yield f"the setting {setting} must stay as it was read until --finish; set it to {value}"
+    yield from _upstream_differences(user_inventory.settings.upstream, derived.settings.upstream)
     for component, flag in (
         (control_plane.API, "encryption-provider-config"),
         (control_plane.API, "etcd-prefix"),
@@ -315,6 +348,20 @@ def unsafe_inventory_differences(
             names = ", ".join(sorted(actual_machines)) or "no machines"
             yield f"the group {group} differs from the cluster; list exactly: {names}"
     yield from _etcd_version_problems(user_inventory.settings.software.versions.etcd, etcd_version)
+
+
+def _upstream_differences(
+    configured: upstream.UpstreamSettings, derived: upstream.UpstreamSettings
+) -> Iterator[str]:
+    """An adoption either replaces all components with ours, or keeps all of them in their minor version."""
+    if not derived.version:
+        if configured != derived:
+            yield "the setting upstream needs a version and components: [all] until --finish; or remove it"
+        return
+    if software.parse_version(configured.version)[:2] != software.parse_version(derived.version)[:2]:
+        yield f"upstream.version must keep its minor version until --finish; set it to {derived.version}"
+    if "all" not in configured.components or configured.machines:
+        yield "upstream.components must be [all], without upstream.machines, until --finish"
 
 
 def _etcd_version_problems(configured_version: str, running_version: str) -> Iterator[str]:

@@ -36,14 +36,18 @@ def inspect_cluster(
     known_hosts: Path | None = None,
     *,
     compare: bool = True,
+    upstream_path: str | None = None,
 ) -> assessment.Assessment:
     """Assess the cluster of a control-plane machine, or of an inventory.
 
     Without `compare`, an inventory only says how to reach the machines, and its settings are not checked.
+    Then `upstream_path` keeps upstream's binaries, as for `assessment.assess_cluster`.
 
     Raises: errors.MachineError, errors.VerifyError if the cluster cannot be read.
     """
     user_inventory = source if isinstance(source, model.Inventory) else None
+    if user_inventory and compare and user_inventory.settings.upstream.version:
+        upstream_path = user_inventory.settings.upstream.path
     entry = source if isinstance(source, model.Machine) else source.control_plane[0]
     with tempfile.TemporaryDirectory(prefix="kubeforge-adopt-") as directory:
         scratch_state = states.ClusterState(Path(directory))
@@ -69,7 +73,7 @@ def inspect_cluster(
         ):
             problem = "no control-plane machine has a running kubelet and the name of a node"
             raise errors.MachineError([problem], hint=f"the nodes are: {', '.join(names[:20])}")
-        assessment_result = assessment.assess_cluster(surveys, cluster)
+        assessment_result = assessment.assess_cluster(surveys, cluster, upstream_path)
         derived_inventory, blockers = inventory_problems(
             assessment_result, user_inventory if compare else None, scratch_state.root
         )

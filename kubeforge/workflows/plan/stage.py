@@ -21,7 +21,7 @@ from kubeforge.inventory import model as inventories
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
-from kubeforge.operations.upgrade import software, upgrade
+from kubeforge.operations.upgrade import kubernetes_version, software, upgrade
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.addons import sources
 from kubeforge.stages.addons import stage as addons
@@ -256,7 +256,7 @@ def _plan_machine_changes(
             text = "move the data from SQLite into etcd; the API is unavailable for a few seconds"
             items_by_machine[name].append(model.Item(kind="other", text=text))
     pending_changes = software.prepare_software_changes(
-        inventory, facts_by_name, state_copy, lambda text: progress("", text)
+        inventory, facts_by_name, state_copy, lambda text: progress("", text), limit=scope.limit
     )
     new_names = [
         name
@@ -272,6 +272,10 @@ def _plan_machine_changes(
     for name, text in pending_changes.switch.changes:
         items_by_machine[name].append(model.Item(kind="service", text=text))
     cluster += [model.Item(kind="risk", text=text) for text in pending_changes.switch.risks]
+    cluster += [
+        model.Item(kind="other", text=text)
+        for text in kubernetes_version.describe_steps(inventory, pending_changes.switch)
+    ]
     if versions := ", then ".join(step.version for step in pending_changes.etcd_steps):
         text = f"back up etcd, and upgrade one member at a time to {versions}; this cannot be rolled back"
         cluster.append(model.Item(kind="other", text=text))

@@ -216,3 +216,37 @@ def test_json_schema_and_inventory_loader_both_reject_typical_mistakes(variables
 def test_schema_accepts_the_alternative_spellings_that_the_loader_accepts(variables: str) -> None:
     assert _schema_errors(_inventory_with(variables)) == []
     assert load.load(Path("inventory.yml")).control_plane
+
+
+@pytest.mark.parametrize("provider", PROVIDERS)
+def test_init_selects_upstream_binaries(provider: str) -> None:
+    for name in ("my bin: #1", "clusters"):
+        Path(name).mkdir()
+    options = ["--upstream", "v1.33.4", "--upstream-path", "my bin: #1", "-o", "clusters/a.yml"]
+    assert main.run(["init", *options, *(["--provider", provider] if provider else [])]) == 0
+    setting = load.load(Path("clusters/a.yml")).settings.upstream
+    assert (setting.version, setting.path, setting.components) == ("1.33.4", "../my bin: #1", ("all",))
+
+
+def test_init_gives_this_machine_etcd_for_upstream_api_server(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("kubeforge.inventory.this_computer.addresses", lambda: ["192.0.2.1"])
+    assert main.run(["init", "--this-machine", "--upstream", "1.34.3"]) == 0
+    settings = yaml.safe_load(Path("inventory.yml").read_text())["all"]["vars"]["kubeforge"]
+    assert (settings["datastore"], settings["upstream"]["version"]) == ("etcd", "1.34.3")
+    assert "software.checksums" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--upstream 1.34",
+        "--upstream 1.32.9",
+        "--upstream-path .",
+        "--upstream 1.34.3 --upstream-path missing",
+    ],
+)
+def test_init_rejects_invalid_upstream_options(options: str) -> None:
+    assert main.run(["init", *options.split()]) != 0
+    assert not Path("inventory.yml").exists()

@@ -106,7 +106,7 @@ def test_upstream_binary_comes_from_server_archive_or_path(inventory, tmp_path):
         ({"software": {"mirror": "https://me:secret@mirror.example"}}, "without credentials"),
         ({"upstream": {"components": ["kubelet"]}}, "set the Kubernetes version"),
         ({"upstream": {"components": ["kublet"]}}, "kubelet"),
-        ({"upstream": {"version": "1.33.9"}}, "too old"),
+        ({"upstream": {"version": "1.32.9"}}, "too old"),
         ({"upstream": {"machines": {"cp4": ["all"]}}}, "no such machine"),
         ({"upstream": {"machines": {"w1": ["kube-scheduler"]}}}, "does not run kube-scheduler"),
     ],

@@ -471,3 +471,26 @@ def test_objects_in_old_storage_versions_are_found():
         for kind, *location in storage_version_migration.find_outdated_objects(entries.items(), "/registry")
     ]
     assert outdated == [("ingresses", "shop", "old"), ("csidrivers", "", "encrypted")]
+
+
+def test_adoption_can_keep_the_version_of_upstream_binaries(read_static_pods, tmp_path):
+    survey = read_static_pods(version="1.33.4")
+    assert "or pass --keep-upstream" in assess(survey).blockers[0]
+    assessed = assessment.assess_cluster([survey], objects.Objects(nodes=(NODE,)), "bin")
+    setting = load_derived_inventory(assessed, tmp_path).settings.upstream
+    assert (setting.version, setting.path, setting.components) == ("1.33.4", "bin", ("all",))
+    assert (assessed.risks, blockers(assessed, tmp_path)) == ([], [])
+    for edited, expected in (
+        ({"version": "1.33.7", "components": ["all"]}, ""),
+        ({"version": "1.34.3", "components": ["all"]}, "set it to 1.33.4"),
+        ({"version": "1.33.4", "components": ["kubelet"]}, "must be [all]"),
+    ):
+        problems = blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, upstream=edited))
+        assert len(problems) == bool(expected) and expected in "".join(problems)
+
+
+def test_cluster_in_the_middle_of_an_upgrade_cannot_keep_its_version(read_static_pods):
+    survey = read_static_pods(version="1.34.3")
+    survey.programs["kubelet"] = read_static_pods(version="1.33.4").programs["kubelet"]
+    (blocker,) = assessment.assess_cluster([survey], objects.Objects(nodes=(NODE,)), "").blockers
+    assert "1.33 and 1.34; finish its upgrade" in blocker
