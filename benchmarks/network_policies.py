@@ -21,6 +21,7 @@ import measure
 
 from control_plane.component_base import nftables
 from control_plane.node.network.policy import pods as members
+from control_plane.node.network.policy.families import IPV4
 from control_plane.node.network.policy.policies import Policies, compile_policies
 
 NAMESPACES, APPS, LOCAL = 20, 10, 100
@@ -93,7 +94,9 @@ def run(report: measure.Report, policies: int, pods: int) -> None:
     elements = sum(map(len, full_ruleset.elements.values()))
     report.add("table", chains=len(full_ruleset.chains), sets=len(full_ruleset.sets), elements=elements)
     report.add("compile all", **measure.latency_summary(time_repeatedly(compile_full_ruleset), unit="ms"))
-    write = time_repeatedly(lambda: apply(nftables.EMPTY, full_ruleset, start=members.BASE))
+    write = time_repeatedly(
+        lambda: apply(nftables.EMPTY, full_ruleset, start=members.render_base_table([IPV4]))
+    )
     report.add("write all", **measure.latency_summary(write, unit="ms"))
     for name, number in (("a pod of this node", 0), ("a pod of another node", pods - 1)):
         ruleset = pod_ruleset(number, compiled)
