@@ -48,7 +48,7 @@ def _render_section(title: str, command: Any, level: int) -> Iterator[str]:
 def _render_options_table(command: Any, *, common: bool) -> list[str]:
     context = typer.Context(command)
     records = [
-        param.get_help_record(context)
+        summaries.help_record(param, context)
         for param in command.params
         if (param.name in _COMMON_OPTIONS) == common
     ]

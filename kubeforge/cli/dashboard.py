@@ -19,7 +19,14 @@ from kubeforge.workflows.dashboard import cluster, server
 
 def dashboard(
     port: Annotated[
-        int, typer.Option("--port", min=0, max=65535, help="The local port to listen on. 0 picks a free one.")
+        int,
+        typer.Option(
+            "--port",
+            metavar="PORT",
+            min=0,
+            max=65535,
+            help="The local port to listen on. 0 picks a free one.",
+        ),
     ] = 0,
     browser: Annotated[
         bool,

@@ -32,7 +32,7 @@ def dev(
             help="Run this command with KUBECONFIG set, and exit with its exit code.",
         ),
     ] = None,
-    nodes: Annotated[int, typer.Option(help="How many nodes to simulate, at most 1000.")] = 1,
+    nodes: Annotated[int, typer.Option(metavar="N", help="How many nodes to simulate, at most 1000.")] = 1,
     node_capacity: Annotated[
         str,
         typer.Option(
@@ -92,7 +92,9 @@ def dev(
             metavar="DIR", help="Keep the cluster's data in this directory. By default it is deleted on exit."
         ),
     ] = None,
-    port: Annotated[int, typer.Option(help="The API server's port. 0 picks a free one.")] = 0,
+    port: Annotated[
+        int, typer.Option("--port", metavar="PORT", help="The API server's port. 0 picks a free one.")
+    ] = 0,
     stay: Annotated[
         bool, typer.Option("--background", help="Return once the cluster is ready, and leave it running.")
     ] = False,

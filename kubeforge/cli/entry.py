@@ -13,7 +13,7 @@ import sys
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import dev, error_reporting
+from kubeforge.cli import dev, error_reporting, help
 
 
 def main() -> None:
@@ -35,7 +35,7 @@ def _load_app(arguments: list[str]) -> typer.Typer:
         return everything.build_app(arguments)
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     app.callback()(lambda: None)
-    app.command(context_settings=dev.CONTEXT)(dev.dev)
+    app.command(cls=help.Command, context_settings=dev.CONTEXT)(dev.dev)
     return app
 
 

@@ -1,7 +1,8 @@
-"""The list of commands in `kubeforge --help`: grouped by task, each with a summary that fits on one line."""
+"""The layout of `--help`. The commands are grouped by task, each with a summary that fits on one line."""
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import typer.core
@@ -48,6 +49,34 @@ SECTIONS = {
         "version": "Print the version.",
     },
 }
+
+
+def help_record(parameter: Any, context: Any) -> tuple[str, str] | None:
+    """Return a parameter's usage and description, without the Python type that Typer adds to an argument."""
+    record: tuple[str, str] | None = parameter.get_help_record(context)
+    if record and parameter.param_type_name == "argument":
+        return re.sub(r" <[^<>]+>$", "", record[0]), record[1]
+    return record
+
+
+class Command(typer.core.TyperCommand):
+    """A command whose help names no Python types."""
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        """Typer would add its own braces and dots to each argument's metavar."""
+        pieces = ["[OPTIONS]"]
+        for param in self.get_params(ctx):
+            if param.param_type_name == "argument" and (record := help_record(param, ctx)):
+                usage = record[0]
+                pieces.append(usage if param.required or usage.startswith("[") else f"[{usage}]")
+        return pieces
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        for kind, title in (("argument", "Arguments"), ("option", "Options")):
+            parameters = [param for param in self.get_params(ctx) if param.param_type_name == kind]
+            if records := [record for param in parameters if (record := help_record(param, ctx))]:
+                with formatter.section(title):
+                    formatter.write_dl(records)
 
 
 class Commands(typer.core.TyperGroup):

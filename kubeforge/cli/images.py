@@ -17,7 +17,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors, progress
-from kubeforge.cli import common, inventories, machine_lookup, output
+from kubeforge.cli import common, help, inventories, machine_lookup, output
 from kubeforge.inventory import load, model
 from kubeforge.operations.images import (
     archives,
@@ -117,7 +117,9 @@ def send(
         ),
     ],
     machine: Machines = None,
-    name: Annotated[str, typer.Option("--name", help="The name for an archive's unnamed image.")] = "",
+    name: Annotated[
+        str, typer.Option("--name", metavar="NAME", help="The name for an archive's unnamed image.")
+    ] = "",
     pin: Annotated[
         bool, typer.Option("--pin", help="Protect the images from the kubelet's garbage collection.")
     ] = False,
@@ -293,7 +295,7 @@ def _new_table(*headings: str) -> table.Table:
     return output_table
 
 
-app.command("list")(show)
-app.command("required")(show_required)
-app.command("push")(send)
-app.command("save")(fetch)
+app.command("list", cls=help.Command)(show)
+app.command("required", cls=help.Command)(show_required)
+app.command("push", cls=help.Command)(send)
+app.command("save", cls=help.Command)(fetch)

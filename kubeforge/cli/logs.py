@@ -59,10 +59,12 @@ def logs(
     ] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new lines.")] = False,
     lines: Annotated[
-        int, typer.Option("--lines", "-n", help="How many recent lines to show from each machine.")
+        int,
+        typer.Option("--lines", "-n", metavar="N", help="How many recent lines to show from each machine."),
     ] = 50,
     since: Annotated[
-        str, typer.Option("--since", help="Only lines since this time, in journalctl's syntax.")
+        str,
+        typer.Option("--since", metavar="TIME", help="Only lines since this time, in journalctl's syntax."),
     ] = "",
     inventory: common.InventoryOption = None,
 ) -> None:

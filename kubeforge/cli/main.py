@@ -73,7 +73,7 @@ def build_app(arguments: Sequence[str] = ()) -> typer.Typer:
             application.add_typer(module.app)
         else:
             command = inventories.with_inventory_options(getattr(module, identifier))
-            application.command(context_settings=_CONTEXTS.get(name))(command)
+            application.command(cls=help.Command, context_settings=_CONTEXTS.get(name))(command)
     return application
 
 

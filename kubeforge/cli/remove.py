@@ -16,7 +16,12 @@ from kubeforge.stages.provision import stage as provisioning
 
 
 def remove(
-    names: Annotated[list[str], typer.Argument(metavar="MACHINE...", autocompletion=common.complete_machine)],
+    names: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="MACHINE...", help="The machines to remove.", autocompletion=common.complete_machine
+        ),
+    ],
     inventory: common.InventoryOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     force: Annotated[

@@ -51,9 +51,13 @@ def rotate(
     inventory: common.InventoryOption = None,
     certificate: Annotated[
         Path | None,
-        typer.Option("--certificate", help="The certificate (PEM) of a custom CA to rotate to."),
+        typer.Option(
+            "--certificate", metavar="FILE", help="The certificate (PEM) of a custom CA to rotate to."
+        ),
     ] = None,
-    key: Annotated[Path | None, typer.Option("--key", help="The private key (PEM) of that CA.")] = None,
+    key: Annotated[
+        Path | None, typer.Option("--key", metavar="FILE", help="The private key (PEM) of that CA.")
+    ] = None,
     plain: Annotated[bool, typer.Option("--plain", help="Print plain lines even on a terminal.")] = False,
     yes: Annotated[
         bool, typer.Option("--yes", "-y", help="Do not ask before backups become unreadable.")

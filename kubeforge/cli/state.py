@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common, inventories
+from kubeforge.cli import common, help, inventories
 from kubeforge.state.remote import exchange, stage
 
 app = typer.Typer(
@@ -72,4 +72,4 @@ def path(inventory: common.InventoryOption = None) -> None:
 
 
 for command in (pull, push, path):
-    app.command()(command)
+    app.command(cls=help.Command)(command)

@@ -29,7 +29,10 @@ def support_bundle(
     ] = "",
     inventory: common.InventoryOption = None,
     lines: Annotated[
-        int, typer.Option("--lines", "-n", min=1, help="How many journal lines to collect for each unit.")
+        int,
+        typer.Option(
+            "--lines", "-n", metavar="N", min=1, help="How many journal lines to collect for each unit."
+        ),
     ] = 2000,
 ) -> None:
     """Collect versions, status, logs and configuration into one archive, without secrets."""
