@@ -4,8 +4,19 @@ site_name: KubeForge
 site_dir: build/site
 strict: true
 hooks: [scripts/docs_site.py]
-theme: {name: readthedocs, highlightjs: false, navigation_depth: 2}
-markdown_extensions: [{toc: {permalink: true}}]
+theme:
+  name: material
+  font: false  # Web fonts would come from another host.
+  features: [content.code.copy, navigation.footer, navigation.top, search.highlight, toc.integrate]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+extra_css: [site.css]
+markdown_extensions: [{toc: {permalink: true, toc_depth: 3}}, pymdownx.highlight, pymdownx.superfences]
 validation: {anchors: warn, omitted_files: warn, unrecognized_links: warn}
 not_in_nav: /project/
 nav:

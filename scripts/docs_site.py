@@ -1,11 +1,13 @@
 """MkDocs hooks that put the repository's other documents into the site, so that links to them work there too.
 
 The pages link to files such as ``../CHANGELOG.md`` by their place in the repository. In the site those files
-are below ``project/``, and the README is the home page.
+are below ``project/``, and the README is the home page. The hooks also prepare tables for ``docs/site.css``.
 """
 
 from __future__ import annotations
 
+import html
+import itertools
 import posixpath
 import re
 from pathlib import Path
@@ -15,6 +17,9 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parents[1]
 _LINK = re.compile(r"(?<=\]\()(?![a-z]+://)([^)#\s]+)")
+#: Where a line may break in a name or path: after punctuation, before a capital, or else after 20 letters.
+_BREAK = re.compile(r"(?<=\w[/._:=,|])(?=[A-Za-z])|(?<=[a-z]{3})(?=[A-Z][a-z])|\w{20}(?=\w)")
+_LONG_WORD = re.compile(r"\S{25,}")
 _PROJECT_FILES = (
     *("*.md", "LICENSE", "benchmarks/README.md", "tests/conformance/README.md"),
     *("examples/*.yaml", "examples/*/README.md", "inventories/*.yml", "playbooks/**/README.md"),
@@ -44,3 +49,22 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         return posixpath.relpath(target, posixpath.dirname(page.file.src_uri) or ".")
 
     return _LINK.sub(rewrite_link, markdown)
+
+
+def on_post_page(output: str, **_: Any) -> str:
+    return re.sub(r"<table>.*?</table>", lambda table: _fit_table(table[0]), output, flags=re.DOTALL)
+
+
+def _fit_table(table: str) -> str:
+    """Let long names wrap, and label each cell with its column's heading for narrow screens."""
+    headings = [re.sub(r"<[^>]+>", "", text) for text in re.findall(r"<th\b[^>]*>(.*?)</th>", table)]
+    labels = itertools.cycle(html.escape(html.unescape(heading)) for heading in headings)
+    table = re.sub(r"<td\b", lambda _: f'<td data-label="{next(labels)}"', table)
+    return re.sub(r"(?<=>)[^<]+", lambda text: _add_break_points(text[0]), table)
+
+
+def _add_break_points(markup: str) -> str:
+    # GitHub needs the backslash before a bar in a table's code, but MkDocs would show it.
+    text = html.unescape(markup).replace("\\|", "|")
+    text = _LONG_WORD.sub(lambda word: _BREAK.sub("\\g<0>\0", word[0]), text)
+    return html.escape(text, quote=False).replace("\0", "<wbr>")

@@ -18,12 +18,13 @@ import typer
 import yaml
 
 from kubeforge import errors
-from kubeforge.cli import error_reporting, main
+from kubeforge.cli import entry, error_reporting, main
 from kubeforge.config import schema
 from kubeforge.inventory import load
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.workflows import pipeline
 from scripts import cli_page, settings_page
+from tests import manual_names
 from tests.e2e import cis
 
 ROOT = Path(__file__).parents[3]
@@ -63,6 +64,33 @@ def test_link_checker_detects_broken_links(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# One `word`, two\n[a](#one-word-two) [b](#three) [c](other.md)\n")
     assert list(_broken_links(page)) == ["page.md: #three", "page.md: other.md"]
+
+
+def test_names_in_manual_exist_in_code() -> None:
+    """Add another program's name to `manual_names.FOREIGN`."""
+    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").glob("*.md")]
+    assert [
+        (page.name, name) for page in pages for name in manual_names.unknown_names(page.read_text())
+    ] == []
+
+
+@pytest.mark.parametrize(
+    ("current", "outdated"),
+    [
+        ("`COMMANDS` in `cli/main.py`", "`VERBS` in `cli/main.py`"),
+        ("`UNSUPPORTED_CONTROLLERS`", "`_WITHOUT_EFFECT`"),
+        ("`bounded_cache()`", "`webhook_is_away()`"),
+        ("`cli/main.py`", "`cli/missing.py`"),
+        ("`kubeforge/state/`", "`kubeforge/watch/`"),
+        ("`tests/tiers.py::tier_of`", "`tests/tiers.py::missing`"),
+        ("`kubeforge.dev.launch.Options(nodes=3)`", "`kubeforge.dev.launch.Missing(nodes=3)`"),
+        ("`kubeforge.state.encryption`", "`kubeforge.sealing`"),
+        ("`upgrade.batch: 2`", "`upgrade.batches: 2`"),
+    ],
+)
+def test_name_checker_detects_outdated_names(current: str, outdated: str) -> None:
+    assert not list(manual_names.unknown_names(current))
+    assert list(manual_names.unknown_names(outdated))
 
 
 def test_readme_links_to_every_docs_page() -> None:
@@ -226,3 +254,19 @@ def test_security_page_documents_every_key_that_machines_get(tmp_path: Path) -> 
     table = page.partition("## Keys and their permissions")[2].partition("\n## ")[0]
     names = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)))
     assert {key for key in keys if not any(fnmatch.fnmatch(key, name) for name in names)} == set()
+
+
+def _command_lines(command: Any, *names: str) -> Iterator[list[str]]:
+    yield list(names)
+    for name, subcommand in getattr(command, "commands", {}).items():
+        yield from _command_lines(subcommand, *names, name)
+
+
+def test_no_help_text_shows_a_python_type(capsys: pytest.CaptureFixture[str]) -> None:
+    program = typer.main.get_command(main.build_app())
+    for arguments in _command_lines(program):
+        assert error_reporting.run(program, [*arguments, "--help"]) == 0
+    assert error_reporting.run(entry._load_app(["dev"]), ["dev", "--help"]) == 0
+    text = capsys.readouterr().out
+    assert "ssh [OPTIONS] MACHINE [COMMAND]...\n" in text
+    assert re.findall(r".*<(?:str|int|float|path|file|directory|list|datetime)\b.*", text) == []
