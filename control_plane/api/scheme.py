@@ -1,13 +1,13 @@
 """The table of all resources and subresources that the API server serves.
 
-It has the discovery data, the etcd prefix and the storage version. Both Event APIs share storage, as do both
+It has the discovery data and the storage version. Both Event APIs share storage, as do both
 HorizontalPodAutoscaler versions; `control_plane.api.conversion` converts between them.
 
 As in Kubernetes 1.37, only GA versions are served by default. `OPT_IN_RESOURCES` has the beta versions that
 `--runtime-config` can enable: those with the same form as the GA version, and `BETA_ONLY_RESOURCES`.
 
 Source: kubernetes/kubernetes api/discovery/*.json (names, verbs, hashes),
-pkg/kubeapiserver/default_storage_factory_builder.go (storage prefixes and versions),
+pkg/kubeapiserver/default_storage_factory_builder.go (storage versions),
 pkg/controlplane/apiserver/aggregator.go (group order).
 """
 
@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, storage_prefixes
 
 STANDARD_VERBS: Final = ("create", "delete", "deletecollection", "get", "list", "patch", "update", "watch")
 READ_WRITE_VERBS: Final = ("get", "patch", "update")
@@ -119,7 +119,7 @@ class _ResourceBuilder:
         scale: bool = False,
         categories: str = "",
         verbs: tuple[str, ...] = STANDARD_VERBS,
-        prefix: str | None = None,
+        stored: bool = True,
         storage_version: str = "",
     ) -> Resource:
         subresources = list(extra)
@@ -132,22 +132,27 @@ class _ResourceBuilder:
             self.group, self.version, resource, kind, kind.lower(), namespaced,
             tuple(short.split()), tuple(categories.split()), verbs,
             tuple(sorted(subresources, key=lambda entry: entry.name)),
-            storage_version or group_version, resource if prefix is None else prefix,
+            storage_version or group_version, storage_prefixes.storage_prefix(resource) if stored else "",
         )  # fmt: skip
 
     def review_resource(self, resource: str, kind: str, namespaced: bool = False) -> Resource:
         """Builds a create-only resource that is never stored."""
-        return self(resource, kind, namespaced=namespaced, verbs=CREATE_ONLY, prefix="")
+        return self(resource, kind, namespaced=namespaced, verbs=CREATE_ONLY, stored=False)
 
 
 def _core_resources() -> Iterable[Resource]:
     resource = _ResourceBuilder("", "v1")
-    yield resource("bindings", "Binding", verbs=CREATE_ONLY, prefix="")
+    yield resource("bindings", "Binding", verbs=CREATE_ONLY, stored=False)
     yield resource(
-        "componentstatuses", "ComponentStatus", short="cs", namespaced=False, verbs=("get", "list"), prefix=""
+        "componentstatuses",
+        "ComponentStatus",
+        short="cs",
+        namespaced=False,
+        verbs=("get", "list"),
+        stored=False,
     )
     yield resource("configmaps", "ConfigMap", short="cm")
-    yield resource("endpoints", "Endpoints", short="ep", prefix="services/endpoints")
+    yield resource("endpoints", "Endpoints", short="ep")
     yield resource("events", "Event", short="ev")
     yield resource("limitranges", "LimitRange", short="limits")
     yield resource(
@@ -157,7 +162,7 @@ def _core_resources() -> Iterable[Resource]:
     )  # fmt: skip
     yield resource(
         "nodes", "Node", resource.subresource("proxy", "NodeProxyOptions", PROXY_VERBS),
-        short="no", namespaced=False, status=True, prefix="minions",
+        short="no", namespaced=False, status=True,
     )  # fmt: skip
     yield resource("persistentvolumeclaims", "PersistentVolumeClaim", short="pvc", status=True)
     yield resource("persistentvolumes", "PersistentVolume", short="pv", namespaced=False, status=True)
@@ -177,7 +182,7 @@ def _core_resources() -> Iterable[Resource]:
     yield resource("podtemplates", "PodTemplate")
     yield resource(
         "replicationcontrollers", "ReplicationController",
-        short="rc", categories="all", status=True, scale=True, prefix="controllers",
+        short="rc", categories="all", status=True, scale=True,
     )  # fmt: skip
     yield resource("resourcequotas", "ResourceQuota", short="quota", status=True)
     yield resource("secrets", "Secret")
@@ -187,7 +192,7 @@ def _core_resources() -> Iterable[Resource]:
     )  # fmt: skip
     yield resource(
         "services", "Service", resource.subresource("proxy", "ServiceProxyOptions", PROXY_VERBS),
-        short="svc", categories="all", status=True, prefix="services/specs",
+        short="svc", categories="all", status=True,
     )  # fmt: skip
 
 
@@ -243,7 +248,7 @@ def _cluster_resources() -> Iterable[Resource]:
     )  # fmt: skip
     resource = _ResourceBuilder("networking.k8s.io", "v1")
     yield resource("ingressclasses", "IngressClass", namespaced=False)
-    yield resource("ingresses", "Ingress", short="ing", status=True, prefix="ingress")
+    yield resource("ingresses", "Ingress", short="ing", status=True)
     yield resource("ipaddresses", "IPAddress", short="ip", namespaced=False)
     yield resource("networkpolicies", "NetworkPolicy", short="netpol")
     yield resource("servicecidrs", "ServiceCIDR", namespaced=False, status=True)
@@ -299,7 +304,6 @@ def _extension_resources() -> Iterable[Resource]:
     yield resource(
         "customresourcedefinitions", "CustomResourceDefinition",
         short="crd crds", namespaced=False, categories=extensions, status=True,
-        prefix="apiextensions.k8s.io/customresourcedefinitions",
     )  # fmt: skip
 
 
@@ -336,7 +340,6 @@ def _api_registration_resources() -> Iterable[Resource]:
     yield resource(
         "apiservices", "APIService",
         namespaced=False, categories="api-extensions", status=True,
-        prefix="apiregistration.k8s.io/apiservices",
     )  # fmt: skip
 
 

@@ -17,7 +17,7 @@ from functools import partial
 from prometheus_client import REGISTRY
 
 from control_plane.api import gated_fields
-from control_plane.apiserver import version
+from control_plane.apiserver import readiness_checks, version
 from control_plane.apiserver.admission import chain as admission_chain
 from control_plane.apiserver.admission import factory as admission
 from control_plane.apiserver.admission import manifests, plugin_order
@@ -354,56 +354,19 @@ class ApiServer:
         """The checks of tasks that only the first worker runs."""
         return checks if self._worker is None else self._worker.share_health_checks(checks)
 
-    def _build_etcd_check(self, seconds: float) -> health.Check:
-        async def check() -> None:
-            async with asyncio.timeout(seconds):
-                await self.store.ping()
-
-        return health.cache_success(check, seconds / 2)
-
     def _build_health_checks(self) -> health.HealthChecks:
-        async def ping() -> None:
-            """Succeeds whenever the server responds."""
-
-        async def check_informers_synced() -> None:
-            problem = self.store.not_ready_reason()
-            if problem:
-                raise RuntimeError(problem)
-
-        async def check_not_stopping() -> None:
-            if self._is_stopping:
-                raise RuntimeError("process is shutting down")
-
-        checks = health.HealthChecks(livez_grace=self._flag_values.get_duration_seconds("livez-grace-period"))
-        checks.add("ping", ping)
-        checks.add("log", ping)
-        # Checks with the same timeout are shared, because each puts load on every etcd member.
-        timeouts = {
-            name: self._flag_values.get_duration_seconds(f"etcd-{name}check-timeout")
-            for name in ("health", "ready")
-        }
-        etcd_checks = {seconds: self._build_etcd_check(seconds) for seconds in timeouts.values()}
-        checks.add("etcd", etcd_checks[timeouts["health"]])
-        checks.add("etcd-readiness", etcd_checks[timeouts["ready"]], ready_only=True)
-        checks.add("informer-sync", check_informers_synced, ready_only=True)
-        for name in (
-            "generic-apiserver-start-informers",
-            "start-apiserver-admission-initializer",
-            "start-service-ip-repair-controllers",
-            "storage-readiness",
-        ):
-            checks.add(f"poststarthook/{name}", health.skip_after_first_success(check_informers_synced))
-        if self.encryption_transformer is not None:
-            for name, check in self.encryption_transformer.health_checks().items():
-                checks.add(name, check)
-        for name, check in self._first_worker_checks(self.post_start_hooks.readyz_checks()).items():
-            checks.add(name, check)
-        if self._worker is not None:
-            checks.add("workers", self._worker.check_all_started, ready_only=True)
-        for name, check in self.filters.health_checks().items():
-            checks.add(name, check)
-        checks.add("shutdown", check_not_stopping, ready_only=True)
-        return checks
+        encryption = self.encryption_transformer
+        return readiness_checks.build_health_checks(
+            self._flag_values,
+            self.store,
+            startup_checks={
+                **({} if encryption is None else encryption.health_checks()),
+                **self._first_worker_checks(self.post_start_hooks.readyz_checks()),
+            },
+            workers=None if self._worker is None else self._worker.check_all_started,
+            filter_checks=self.filters.health_checks(),
+            is_stopping=lambda: self._is_stopping,
+        )
 
     async def run(self, stop: asyncio.Event) -> None:
         """Serves until ``stop`` is set, then shuts down gracefully. Failures propagate to the caller."""

@@ -24,7 +24,8 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.pod_info import PodInfo
-from control_plane.scheduler.volumes import Plan, Volumes, is_pvc_bound, node_affinity_mask
+from control_plane.scheduler.volume_topology import node_affinity_mask
+from control_plane.scheduler.volumes import Plan, Volumes, is_pvc_bound
 
 #: For each resource, the plugins whose rejections a change can resolve.
 _PLUGINS_BY_RESOURCE: Final = {

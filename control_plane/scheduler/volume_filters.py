@@ -17,7 +17,8 @@ from control_plane.api.meta import Object, labels_of
 from control_plane.scheduler import node_matching
 from control_plane.scheduler.node_table import Mask, NodeTable, Reasons, pvc_user_predicate
 from control_plane.scheduler.pod_info import PodInfo
-from control_plane.scheduler.volumes import Volumes, is_pvc_bound, node_affinity_mask, plan_for_node
+from control_plane.scheduler.volume_topology import node_affinity_mask
+from control_plane.scheduler.volumes import Volumes, is_pvc_bound, plan_for_node
 
 _ZONE, _REGION = "topology.kubernetes.io/zone", "topology.kubernetes.io/region"
 #: Maps each topology label to its GA equivalent.

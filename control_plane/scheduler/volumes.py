@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 import numpy as np
 
-from control_plane.api import pvc_matching, quantity, v1
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -24,9 +24,12 @@ from control_plane.api.meta import (
     key_of,
     name_of,
 )
-from control_plane.scheduler import node_matching
+from control_plane.scheduler import storage_capacity
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.pod_info import PodInfo
+from control_plane.scheduler.volume_topology import node_affinity_mask as node_affinity_mask
+from control_plane.scheduler.volume_topology import selector_mask as selector_mask
+from control_plane.scheduler.volume_topology import topology_mask as topology_mask
 
 
 def _lookup_nothing(name: str, namespace: str = "") -> Object | None:
@@ -136,7 +139,10 @@ class Volumes:
 
     def _claim_options(self, claim: Object, table: NodeTable) -> ClaimOptions:
         storage_class = self.get_storage_class(pvc_matching.storage_class_of(claim)) or {}
-        capacity_mask, capacity = self._storage_capacity(claim, storage_class, table)
+        driver = self.get_csi_driver(str(storage_class.get("provisioner") or ""))
+        capacity_mask, capacity = storage_capacity.nodes_with_capacity(
+            claim, storage_class, driver, self.list_storage_capacities, table
+        )
         selected_node = self.assumed_node_by_pvc.get(key_of(claim)) or annotations_of(claim).get(
             pvc_matching.SELECTED_NODE
         )
@@ -172,29 +178,6 @@ class Volumes:
             key=pvc_matching.size_sort_key,
         )
 
-    def _storage_capacity(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
-        """Returns the nodes with enough CSIStorageCapacity for the PVC, and their capacities.
-
-        All nodes qualify if the driver does not report capacity.
-        """
-        all_nodes = np.ones(len(table.live_rows_mask), dtype=np.bool_)
-        capacity = np.zeros(len(table.live_rows_mask), dtype=np.int64)
-        driver = self.get_csi_driver(str(storage_class.get("provisioner") or ""))
-        if driver is None or not (driver.get("spec") or {}).get("storageCapacity"):
-            return all_nodes, capacity
-        size = quantity.value(pvc_matching.requested_storage(claim))
-        mask = ~all_nodes
-        for record in self.list_storage_capacities():
-            if record.get("storageClassName") != name_of(storage_class):
-                continue
-            max_size = record.get("maximumVolumeSize") or record.get("capacity") or "0"
-            if quantity.value(str(max_size)) >= size:
-                topology = selector_mask(record.get("nodeTopology"), table)
-                mask |= topology
-                available_bytes = quantity.value(str(record.get("capacity") or "0"))
-                np.maximum(capacity, available_bytes, out=capacity, where=topology)
-        return mask, capacity
-
 
 def plan_for_node(row: int, offers: Sequence[ClaimOptions]) -> Plan | None:
     """Returns the plan for one node, or None if some PVC cannot be satisfied there."""
@@ -221,38 +204,3 @@ def is_pvc_bound(claim: Object) -> bool:
 def ephemeral_pvc_names(info: PodInfo) -> set[str]:
     volumes = (info.pod.get("spec") or {}).get("volumes") or ()
     return {f"{info.name}-{volume['name']}" for volume in volumes if "ephemeral" in volume}
-
-
-def node_affinity_mask(volume: Object, table: NodeTable) -> Mask:
-    """Nodes that the volume's node affinity allows."""
-    required_affinity = (volume["spec"].get("nodeAffinity") or {}).get("required")
-    if not required_affinity:
-        return np.ones(len(table.live_rows_mask), dtype=np.bool_)
-    mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
-    for term in required_affinity.get("nodeSelectorTerms") or ():
-        mask |= node_matching.selector_term_mask(term, table)
-    return mask
-
-
-def topology_mask(terms: Sequence[Object], table: NodeTable) -> Mask:
-    """Returns the nodes in a StorageClass's ``allowedTopologies``. An empty list allows all."""
-    mask = np.full(len(table.live_rows_mask), not terms, dtype=np.bool_)
-    for term in terms:
-        expressions: list[v1.NodeSelectorRequirement] = [
-            {"key": requirement["key"], "operator": "In", "values": requirement.get("values") or []}
-            for requirement in term.get("matchLabelExpressions") or ()
-        ]
-        mask |= node_matching.selector_term_mask({"matchExpressions": expressions}, table)
-    return mask
-
-
-def selector_mask(selector: v1.LabelSelector | None, table: NodeTable) -> Mask:
-    """Returns the nodes that match a label selector. None matches no node, and an empty one all."""
-    mask = np.full(len(table.live_rows_mask), selector is not None, dtype=np.bool_)
-    match_labels = ((selector or {}).get("matchLabels") or {}).items()
-    expressions: list[v1.NodeSelectorRequirement] = [
-        {"key": key, "operator": "In", "values": [value]} for key, value in match_labels
-    ]
-    for requirement in (*expressions, *((selector or {}).get("matchExpressions") or ())):
-        mask &= node_matching.match_expression_mask(requirement, table)
-    return mask

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import environment
+from control_plane.node.kubelet import downward_api
 from control_plane.node.kubelet.volumes import manager, selinux
 from control_plane.node.kubelet.volumes.csi import client
 from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
@@ -71,7 +71,7 @@ class NodeVolumes:
         volume = {"name": "v", "persistentVolumeClaim": {"claimName": "data"}}
         spec = {"securityContext": context, "containers": [container], "volumes": [volume]}
         pod = {"metadata": {"name": uid, "namespace": "ns", "uid": uid}, "spec": spec}
-        return (await self.volumes.mount(pod, cast(environment.DownwardApiValues, None)))["v"]
+        return (await self.volumes.mount(pod, cast(downward_api.DownwardApiValues, None)))["v"]
 
     def options(self) -> list[list[str]]:
         """Mount options of every call so far."""

@@ -24,10 +24,10 @@ from control_plane.apiserver.endpoints import options, responses, warning_header
 from control_plane.apiserver.filters import cors, request_info
 from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.metrics import RequestMetrics
+from control_plane.apiserver.filters.request_timeout import effective_timeout
 from control_plane.apiserver.request import RequestContext, RequestInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, NotRegistered
 from control_plane.component_base import logs, stalls
-from control_plane.lib import duration
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -134,7 +134,7 @@ class Chain:
         response: http.Response | None = None
         try:
             if not long_running:
-                request.deadline = request.started_at + self._effective_timeout(query)
+                request.deadline = request.started_at + effective_timeout(query, self._request_timeout)
             for stage in self.stages:
                 await stage(exchange)
             exchange.context = RequestContext(
@@ -227,16 +227,6 @@ class Chain:
                 exchange.authenticated_user.name,
                 status,
             )
-
-    def _effective_timeout(self, query: dict[str, list[str]]) -> float:
-        timeout_values = query.get("timeout") if query else None
-        if not timeout_values or not timeout_values[0]:
-            return self._request_timeout
-        try:
-            seconds = duration.parse_duration(timeout_values[0])
-        except ValueError as error:
-            raise errors.bad_request(f"invalid timeout specified in the request URL - {error}") from error
-        return min(seconds, self._request_timeout) if seconds > 0 else self._request_timeout
 
 
 def _parse_request_url(request: http.Request) -> tuple[dict[str, list[str]], RequestInfo]:

@@ -23,10 +23,10 @@ from control_plane.lib.gateway import (
 )
 from control_plane.lib.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
 from control_plane.lib.gateway.nginx import body_limit, paths, subrequests
-from control_plane.node.gateway import bind_lines, frontends, ingress_port
+from control_plane.node.gateway import bind_lines, frontends, ingress_certificates, ingress_port
 
 CONFIG = "haproxy.cfg"
-DEFAULT_CERTIFICATE = f"{ingress_port.SELF_SIGNED}.pem"
+DEFAULT_CERTIFICATE = f"{ingress_certificates.SELF_SIGNED}.pem"
 _MIN_SLOTS = 4
 _REWRITE_BYTES = 5120
 Slots = Mapping[str, tuple[Endpoint | None, ...]]
@@ -121,7 +121,7 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         **{f"{bundle.name}.pem": bundle.pem for bundle in plan.authorities},
         **{f"{bundle.name}.crl": bundle.crl for bundle in plan.authorities if bundle.crl},
         "certificates.list": _encode_map_file(
-            ingress_port.crt_list_entries(plan, _shared_https_frontend(plan, settings))
+            ingress_certificates.crt_list_entries(plan, _shared_https_frontend(plan, settings))
         ),
         "hosts.map": _encode_map_file(
             f"{site.host} {site.alias_of or site.host}" for site in plan.sites if site.host != ANY

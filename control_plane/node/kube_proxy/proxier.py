@@ -11,11 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import logging
 import time
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from control_plane.api import node_addresses, v1
 from control_plane.api.meta import (
@@ -33,7 +32,13 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.node.kube_proxy import interfaces, limits, metrics, service_cidr_routes, stale_udp_flows
+from control_plane.node.kube_proxy import (
+    limits,
+    metrics,
+    node_port_addresses,
+    service_cidr_routes,
+    stale_udp_flows,
+)
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
 from control_plane.node.kube_proxy.endpoint_selection import categorize_endpoints
@@ -311,7 +316,9 @@ class Proxier:
     async def _recompute_services(self, dirty_keys: set[ObjectKey]) -> Node:
         """Recomputes the changed Services and returns the node settings."""
         zone = labels_of(self.node or {}).get(ZONE, "")
-        node_ports, all_addresses = await self._node_port_addresses()
+        node_ports, all_addresses = await node_port_addresses.select_addresses(
+            self._settings, lambda: self._node_addresses(("InternalIP", "ExternalIP")), ipv6=self._is_ipv6
+        )
         queue = deque(sorted(dirty_keys, key=self._creation_order_key))
         while queue:
             key = queue.popleft()
@@ -399,28 +406,6 @@ class Proxier:
             endpoints = slice_endpoints(slices.get(port.port_name, ()), port.port_name, port.protocol)
             entries.append((port, categorize_endpoints(port, endpoints, self._settings.node_name, zone)))
         return tuple(entries)
-
-    async def _node_port_addresses(self) -> tuple[list[str], bool]:
-        """Returns the NodePort addresses, and whether all local addresses qualify."""
-        configured_cidrs = self._settings.node_port_addresses
-        ranges = [ipaddress.ip_network(cidr) for cidr in configured_cidrs if (":" in cidr) == self._is_ipv6]
-        if not configured_cidrs and not self._settings.node_ports_everywhere:
-            return self._node_addresses(("InternalIP", "ExternalIP")), False
-        all_addresses = self._settings.mode == IPTABLES and not any(cidr.prefixlen for cidr in ranges)
-        return await self._local_addresses(ranges), all_addresses
-
-    async def _local_addresses(
-        self, ranges: Collection[ipaddress.IPv4Network | ipaddress.IPv6Network]
-    ) -> list[str]:
-        local_ips = sorted(
-            ip
-            for interface, ips in (await interfaces.addresses_by_interface(ipv6=self._is_ipv6)).items()
-            if interface != interfaces.DUMMY_INTERFACE
-            for ip in ips
-        )
-        if not ranges:
-            return local_ips
-        return [item for item in local_ips if any(ipaddress.ip_address(item) in cidr for cidr in ranges)]
 
 
 def _index_by_service(item: v1.EndpointSlice) -> Iterable[str]:

@@ -1,41 +1,24 @@
 """Computes a container's environment variables from its spec and the objects it refers to.
 
-Source: kubernetes pkg/kubelet/kubelet_pods.go (makeEnvironmentVariables), pkg/kubelet/envvars/envvars.go,
-pkg/fieldpath/fieldpath.go, pkg/api/v1/resource/helpers.go (ExtractContainerResourceValue).
+Source: kubernetes pkg/kubelet/kubelet_pods.go (makeEnvironmentVariables), pkg/kubelet/envvars/envvars.go.
 """
 
 from __future__ import annotations
 
 import base64
 import functools
-import math
-import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta, quantity, v1, validation_names
+from control_plane.api import meta, v1, validation_names
 from control_plane.node.kubelet import limits, pod_util, resource_conversion, variable_expansion
+from control_plane.node.kubelet.downward_api import DownwardApiValues as DownwardApiValues
+from control_plane.node.kubelet.downward_api import resolve_field_ref as resolve_field_ref
+from control_plane.node.kubelet.downward_api import resolve_resource_field_ref as resolve_resource_field_ref
+from control_plane.node.kubelet.environment_errors import ContainerEnvError as ContainerEnvError
 from control_plane.node.kubelet.service_links import service_environment
-
-_SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
-_MAY_NEED_ESCAPE: Final = re.compile(r'[^ -~]|["\\]')
-_ESCAPES: Final = dict(zip('\a\b\f\n\r\t\v"\\', 'abfnrtv"\\', strict=True))
-
-
-class ContainerEnvError(Exception):
-    """The environment cannot be built. The pod status shows the message as CreateContainerConfigError."""
-
-
-class DownwardApiValues(msgspec.Struct, frozen=True, kw_only=True):
-    """The downward API values that are not in the pod spec."""
-
-    node_name: str
-    host_ips: tuple[str, ...]
-    pod_ips: tuple[str, ...]
-    allocatable: Mapping[str, str]
 
 
 class Environment(msgspec.Struct, frozen=True):
@@ -196,66 +179,3 @@ def _resolve_key_ref(
             return None
         raise ContainerEnvError(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
     return data[key] if kind == "ConfigMap" else _decode_secret_value(data[key])
-
-
-def resolve_field_ref(pod: v1.Pod, path: str, facts: DownwardApiValues) -> str:
-    """Returns a downward API field as text.
-
-    Raises: ContainerEnvError for an unsupported path.
-    """
-    subscript = _SUBSCRIPT.match(path)
-    if subscript:
-        owner = meta.labels_of(pod) if subscript[1] == "metadata.labels" else meta.annotations_of(pod)
-        return str(owner.get(subscript[2], ""))
-    spec = pod_util.spec_of(pod)
-    fields: dict[str, Callable[[], str]] = {
-        "metadata.name": lambda: meta.name_of(pod),
-        "metadata.namespace": lambda: meta.namespace_of(pod),
-        "metadata.uid": lambda: meta.uid_of(pod),
-        "metadata.labels": lambda: _format_downward_api_map(meta.labels_of(pod)),
-        "metadata.annotations": lambda: _format_downward_api_map(meta.annotations_of(pod)),
-        "spec.nodeName": lambda: facts.node_name,
-        "spec.serviceAccountName": lambda: str(spec.get("serviceAccountName") or ""),
-        "status.hostIP": lambda: facts.host_ips[0] if facts.host_ips else "",
-        "status.hostIPs": lambda: ",".join(facts.host_ips),
-        "status.podIP": lambda: facts.pod_ips[0] if facts.pod_ips else "",
-        "status.podIPs": lambda: ",".join(facts.pod_ips),
-    }
-    if path not in fields:
-        raise ContainerEnvError(f"unsupported fieldPath: {path}")
-    return fields[path]()
-
-
-def _format_downward_api_map(values: Mapping[str, str]) -> str:
-    return "\n".join(f"{key}={_go_quote(value)}" for key, value in sorted(values.items()))
-
-
-def _go_quote(text: str) -> str:
-    """Quotes a text like Go's strconv.Quote, whose inverse reads these files."""
-
-    def escape_character(match: re.Match[str]) -> str:
-        character, code = match[0], ord(match[0])
-        if character in _ESCAPES:
-            return f"\\{_ESCAPES[character]}"
-        if character.isprintable():
-            return character
-        return f"\\x{code:02x}" if code < 0x80 else f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
-
-    return f'"{_MAY_NEED_ESCAPE.sub(escape_character, text)}"'
-
-
-def resolve_resource_field_ref(
-    container: v1.Container, reference: v1.ResourceFieldSelector, allocatable: Mapping[str, str]
-) -> str:
-    """Returns a request or limit divided by the divisor and rounded up.
-
-    ``allocatable`` supplies missing limits.
-    """
-    section, _, name = str(reference["resource"]).partition(".")
-    resources: Mapping[str, Any] = container.get("resources") or {}
-    amount = (resources.get(section) or {}).get(name)
-    if section == "limits" and not name.startswith("hugepages-") and not quantity.parse(amount or "0"):
-        amount = allocatable.get(name)
-    divisor = str(reference.get("divisor") or "0")
-    divisor_amount = quantity.parse(divisor) if quantity.parse(divisor) else quantity.parse("1")
-    return str(math.ceil(quantity.parse(amount or "0") / divisor_amount))

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import environment
+from control_plane.node.kubelet import downward_api
 from control_plane.node.kubelet.volumes import manager, mounts, sub_path
 from tests.component.kubelet.node_machine import unmount_below
 
-FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})
+FACTS = downward_api.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def container_with_memory_limit(memory, **fields):
 )
 async def test_memory_empty_dir_size_follows_pod_memory_limit(tmp_path, fields, size_limit, mebibytes):
     volumes = manager.VolumeManager(str(tmp_path), None, 1 << 30, print)
-    facts = environment.DownwardApiValues(
+    facts = downward_api.DownwardApiValues(
         node_name="n", host_ips=(), pod_ips=(), allocatable={"memory": "100Mi"}
     )
     spec = {

@@ -22,7 +22,12 @@ from control_plane.lib.clock import FakeClock
 from control_plane.lib.http.client import Pool
 from control_plane.node.kube_proxy.iptables import chains
 from control_plane.node.kubelet import config, options
-from control_plane.node.kubelet.runtime import cri_translation, registry_credentials
+from control_plane.node.kubelet.runtime import (
+    config_errors,
+    cri_translation,
+    registry_credentials,
+    security_context,
+)
 from control_plane.node.kubelet.server import listener
 from control_plane.node.kubelet.volumes import manager
 from tests.ports import free_port
@@ -112,8 +117,8 @@ def test_malformed_pull_secret_is_not_logged(caplog: pytest.LogCaptureFixture, c
 
 def test_empty_localhost_seccomp_profile_stops_the_container() -> None:
     node = cri_translation.Node(name="n", memory_capacity=1, root_dir="/var/lib/kubelet")
-    with pytest.raises(cri_translation.ContainerConfigError, match="localhostProfile must be set"):
-        cri_translation._seccomp_profile({"type": "Localhost", "localhostProfile": ""}, node)
+    with pytest.raises(config_errors.ContainerConfigError, match="localhostProfile must be set"):
+        security_context.seccomp_profile({"type": "Localhost", "localhostProfile": ""}, node)
 
 
 async def test_git_repo_volume_is_never_cloned(tmp_path: Path) -> None:

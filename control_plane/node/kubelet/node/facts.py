@@ -16,7 +16,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import eviction
 from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.cri import client as cri_client
-from control_plane.node.kubelet.node import status
+from control_plane.node.kubelet.node import node_capacity, status
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime.health import RuntimeHealth
 
@@ -86,7 +86,7 @@ class NodeFacts:
             external_cloud=options.external_cloud,
             provider_id=config.provider_id,
             volumes_in_use=self._get_volumes_in_use(),
-            extended=status.extended_resources(self._get_node()),
+            extended=node_capacity.extended_resources(self._get_node()),
             devices=self._get_device_capacity(),
             runtime_handlers=status.build_runtime_handlers(self._runtime_health.features_by_handler),
             strict_groups=self._runtime_health.runtime_features.supplemental_groups_policy,
@@ -97,11 +97,11 @@ class NodeFacts:
 
         Raises: UsageError.
         """
-        if excess_message := status.excess_reservation_message(self._build_status_input(())):
+        if excess_message := node_capacity.excess_reservation_message(self._build_status_input(())):
             raise UsageError(f"kubelet: invalid Node Allocatable configuration. {excess_message}")
 
     def allocatable(self) -> dict[str, str]:
-        return status.allocatable(self._build_status_input(()))
+        return node_capacity.allocatable(self._build_status_input(()))
 
     async def status_input_with_images(
         self, old_conditions: Sequence[v1.NodeCondition]

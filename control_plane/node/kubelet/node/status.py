@@ -6,17 +6,20 @@ Source: kubernetes pkg/kubelet/kubelet_node_status.go, pkg/kubelet/nodestatus/se
 from __future__ import annotations
 
 import hashlib
-import math
 from collections.abc import Mapping, Sequence
-from datetime import datetime
-from fractions import Fraction
 from typing import Any, Final, cast
 
-import msgspec
-
-from control_plane.api import meta, quantity, v1, validation_names
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.node.node_capacity import allocatable as allocatable
+from control_plane.node.kubelet.node.node_capacity import compute_capacity as compute_capacity
+from control_plane.node.kubelet.node.node_capacity import (
+    excess_reservation_message as excess_reservation_message,
+)
+from control_plane.node.kubelet.node.node_capacity import extended_resources as extended_resources
+from control_plane.node.kubelet.node.node_status_input import Image as Image
+from control_plane.node.kubelet.node.node_status_input import NodeStatusInput as NodeStatusInput
 
 VERSION: Final = "v1.37.0"
 #: Features that the oldest kubelet within the version skew may lack (KEP-5328).
@@ -29,44 +32,6 @@ DECLARED_FEATURES: Final = (
 OWN_CONDITIONS: Final = frozenset({"MemoryPressure", "DiskPressure", "PIDPressure", "Ready"})
 _MAX_LABEL: Final = 63
 _HEARTBEAT_FIELDS: Final = ("lastHeartbeatTime",)
-
-
-class Image(msgspec.Struct, frozen=True):
-    """A container image on the node, with its size in bytes."""
-
-    names: tuple[str, ...]
-    size: int
-
-
-class NodeStatusInput(msgspec.Struct, frozen=True, kw_only=True):
-    """The inputs of the node status.
-
-    ``devices`` holds capacity and allocatable by resource. ``strict_groups`` is whether the runtime supports
-    ``supplementalGroupsPolicy``. ``ephemeral_storage`` is None without localStorageCapacityIsolation.
-    """
-
-    name: str
-    addresses: tuple[str, ...]
-    hostname: str
-    machine: machines.Machine
-    max_pods: int
-    ephemeral_storage: int | None
-    reserved: Mapping[str, str]
-    runtime_version: str
-    kubelet_version: str
-    port: int
-    images: Sequence[Image]
-    pressure: Mapping[str, bool]
-    ready_problems: Sequence[str]
-    now: datetime
-    old_conditions: Sequence[v1.NodeCondition]
-    runtime_handlers: Sequence[v1.NodeRuntimeHandler] = ()
-    strict_groups: bool = False
-    external_cloud: bool = False
-    provider_id: str = ""
-    volumes_in_use: Sequence[str] = ()
-    extended: Mapping[str, str] = {}
-    devices: Mapping[str, tuple[int, int]] = {}
 
 
 _PRESSURES: Final = (
@@ -82,62 +47,6 @@ _PRESSURE_TEXT: Final = {
     "DiskPressure": ("kubelet has disk pressure", "kubelet has no disk pressure"),
     "PIDPressure": ("kubelet has insufficient PID available", "kubelet has sufficient PID available"),
 }
-
-
-def compute_capacity(inputs: NodeStatusInput) -> dict[str, str]:
-    storage = inputs.ephemeral_storage
-    return {
-        "cpu": str(inputs.machine.cpus),
-        "memory": f"{inputs.machine.memory // 1024}Ki",
-        **({} if storage is None else {"ephemeral-storage": f"{storage // 1024}Ki"}),
-        **{
-            name: quantity.render(Fraction(amount), quantity.Format.BINARY_SI)
-            for name, amount in inputs.machine.huge_pages.items()
-        },
-        "pods": str(inputs.max_pods),
-        **inputs.extended,
-        **{name: str(count) for name, (count, _) in inputs.devices.items()},
-    }
-
-
-def extended_resources(node: v1.Node | None) -> dict[str, str]:
-    """Returns the extended resources in the node's capacity, which status updates must preserve."""
-    capacity_ = ((node or {}).get("status") or {}).get("capacity") or {}
-    return {name: amount for name, amount in capacity_.items() if validation_names.is_extended_resource(name)}
-
-
-def excess_reservation_message(inputs: NodeStatusInput) -> str:
-    """Describes the reservations that exceed the capacity."""
-    node_capacity = compute_capacity(inputs)
-    return " ".join(
-        f'Resource "{name}" has a reservation of {amount} but capacity of {node_capacity[name]}. '
-        "Expected capacity >= reservation."
-        for name, amount in inputs.reserved.items()
-        if name in node_capacity and quantity.parse(amount) > quantity.parse(node_capacity[name])
-    )
-
-
-def allocatable(inputs: NodeStatusInput) -> dict[str, str]:
-    """Capacity less what is reserved for the system, the kubelet and hard eviction; never below 0."""
-    result = {}
-    huge_page_bytes = sum(inputs.machine.huge_pages.values())
-    for name, amount in compute_capacity(inputs).items():
-        reserved_amount = inputs.reserved.get(name)
-        if name == "memory" and huge_page_bytes:
-            # Huge pages are unavailable as regular memory, even when unused.
-            reserved_amount = str(math.ceil(quantity.parse(reserved_amount or "0")) + huge_page_bytes)
-        if reserved_amount is None:
-            result[name] = amount
-            continue
-        remaining_amount = max(quantity.parse("0"), quantity.parse(amount) - quantity.parse(reserved_amount))
-        result[name] = (
-            f"{int(remaining_amount * 1000)}m"
-            if name == "cpu" and remaining_amount * 1000 % 1000
-            else str(int(remaining_amount))
-        )
-        if name == "memory" and int(remaining_amount) % 1024 == 0:
-            result[name] = f"{int(remaining_amount) // 1024}Ki"
-    return result | {name: str(healthy_count) for name, (_, healthy_count) in inputs.devices.items()}
 
 
 def build_node_status(inputs: NodeStatusInput) -> v1.NodeStatus:

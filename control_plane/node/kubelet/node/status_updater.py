@@ -19,6 +19,7 @@ from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.lib.backoff import exponential_delays
 from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.node import node_capacity
 from control_plane.node.kubelet.node import status as node_status
 
 log = logging.getLogger(__name__)
@@ -117,7 +118,7 @@ class NodeStatusUpdater:
             condition["type"] == "Ready" and condition["status"] == "Unknown"
             for condition in (new.get("status") or {}).get("conditions") or ()
         )
-        if marked_unknown or node_status.extended_resources(old) != node_status.extended_resources(new):
+        if marked_unknown or node_capacity.extended_resources(old) != node_capacity.extended_resources(new):
             self._status_changed_event.set()
         is_unschedulable = bool((new.get("spec") or {}).get("unschedulable"))
         if is_unschedulable != self._unschedulable:
@@ -239,7 +240,7 @@ class NodeStatusUpdater:
         status_input = await self._get_status_input(self._last_status.get("conditions") or ())
         # The informer may not have synced yet, and a patch would then delete the extended resources.
         status_input = msgspec.structs.replace(
-            status_input, extended=node_status.extended_resources({"status": self._last_status})
+            status_input, extended=node_capacity.extended_resources({"status": self._last_status})
         )
         platform = {"kubernetes.io/os": "linux", "kubernetes.io/arch": status_input.machine.architecture}
         labels = _changed_entries(platform, meta.labels_of(self._stored_node))
@@ -287,7 +288,7 @@ class NodeStatusUpdater:
             self._record_event(*event)
         del new_status["conditions"]
         # Keep what others added to the capacity in the meantime, or the next update would not see it.
-        new_status["capacity"] = node_status.extended_resources(response) | new_status["capacity"]
+        new_status["capacity"] = node_capacity.extended_resources(response) | new_status["capacity"]
         self._stored_node, self._last_status = response, {**(response.get("status") or {}), **new_status}
         self._last_status_at = now
 

@@ -21,7 +21,7 @@ from control_plane.client import paused_namespaces, rest
 from control_plane.lib.backoff import exponential_delay, exponential_delays
 from control_plane.node.kubelet import config_map_and_secret_watches, limits, metrics, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
-from control_plane.node.kubelet.pods import resize
+from control_plane.node.kubelet.pods import active_deadline, resize
 from control_plane.node.kubelet.pods.address_check import AddressCheck
 from control_plane.node.kubelet.pods.resizer import Resizer
 from control_plane.node.kubelet.pods.worker_dependencies import PodServices, SyncFailed
@@ -267,7 +267,9 @@ class PodWorker:
         if self.state == PodWorkerState.SYNC_POD:
             self._publish_status()
         resync_seconds = services.sync_seconds * random.uniform(1.0, 1.5)
-        deadline = self._seconds_to_deadline(services.status_manager.get(self.pod))
+        deadline = active_deadline.remaining_seconds(
+            self.pod, services.status_manager.get(self.pod), services.clock.now()
+        )
         # An expired deadline needs no timer: this sync could not enforce it, and the retry will.
         return min(
             seconds
@@ -296,13 +298,10 @@ class PodWorker:
                 f"Only the first {limits.POD_EPHEMERAL_CONTAINERS} ephemeral containers of a pod are started"
             )
             services.record_event(pod, "Warning", "PodTooLarge", text, "")
-        deadline = self._seconds_to_deadline(status)
+        deadline = active_deadline.remaining_seconds(self.pod, status, services.clock.now())
         if deadline is not None and deadline <= 0:
-            self.failure = (
-                "DeadlineExceeded",
-                "Pod was active on the node longer than the specified deadline",
-            )
-            services.record_event(pod, "Normal", "DeadlineExceeded", self.failure[1], "")
+            self.failure = (active_deadline.REASON, active_deadline.MESSAGE)
+            services.record_event(pod, "Normal", active_deadline.REASON, active_deadline.MESSAGE, "")
             self.state = PodWorkerState.TERMINATION_PENDING
             return None
         if cause := paused_namespaces.reasons.get(meta.namespace_of(pod)):
@@ -454,14 +453,6 @@ class PodWorker:
                 # Wait for this attempt to stop before the next step starts.
                 task.cancel()
                 await asyncio.wait([task])
-
-    def _seconds_to_deadline(self, status: v1.PodStatus) -> float | None:
-        """Seconds left of activeDeadlineSeconds, None where there is none."""
-        limit = pod_util.spec_of(self.pod).get("activeDeadlineSeconds")
-        if limit is None or not status.get("startTime"):
-            return None
-        started_at = meta.parse_time(status["startTime"])
-        return float(limit) - (self._pod_services.clock.now() - started_at).total_seconds()
 
     def _publish_status(self, *, terminal: bool = False) -> v1.PodStatus:
         """Computes the status and hands it to the status manager."""

@@ -18,7 +18,15 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import environment, offloading, pod_actions, pod_util, variable_expansion
+from control_plane.node.kubelet import (
+    downward_api,
+    environment,
+    environment_errors,
+    offloading,
+    pod_actions,
+    pod_util,
+    variable_expansion,
+)
 from control_plane.node.kubelet.crash_loop_backoff import CrashLoopBackOff
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -26,8 +34,10 @@ from control_plane.node.kubelet.devices import default_placement, plugin
 from control_plane.node.kubelet.devices import manager as devices
 from control_plane.node.kubelet.resource_claims import manager as claims
 from control_plane.node.kubelet.runtime import (
+    config_errors,
     cri_translation,
     dns,
+    grace_periods,
     image_pulls,
     image_volumes,
     log_files,
@@ -42,7 +52,6 @@ from control_plane.node.kubelet.volumes.remote import volumes as remote
 log = logging.getLogger(__name__)
 
 #: A container always gets its stop signal some time before SIGKILL.
-_MIN_GRACE_SECONDS: Final = 2
 #: How long a start is shielded from cancellation, which the runtime would record as a failure.
 STARTING_SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 10.0
@@ -69,7 +78,7 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
     ``warnings`` are the reasons and messages of the events to record when something is started.
     """
 
-    facts: environment.DownwardApiValues
+    facts: downward_api.DownwardApiValues
     services: tuple[v1.Service, ...] = ()
     lookup: Mapping[tuple[str, str], meta.Object | None] = {}
     reread: Callable[[], Awaitable[ApiObjects]] | None = None
@@ -192,9 +201,9 @@ class ContainerRunner:
             )
             context.add_volume_groups(config.linux.security_context.supplemental_groups)
         except (
-            environment.ContainerEnvError,
+            environment_errors.ContainerEnvError,
             variable_expansion.TooLarge,
-            cri_translation.ContainerConfigError,
+            config_errors.ContainerConfigError,
             payload.VolumeError,
             plugin.PluginFailed,
             OSError,
@@ -281,13 +290,13 @@ class ContainerRunner:
         def lookup_object(kind: str, name: str) -> meta.Object | None:
             if (kind, name) not in objects:
                 text = f"failed to sync {kind.lower()} cache: timed out waiting for the condition"
-                raise environment.ContainerEnvError(text)
+                raise environment_errors.ContainerEnvError(text)
             return objects[kind, name]
 
         def resolve_file_key_ref(volume: str, path: str, key: str) -> str:
             if volume not in context.volumes:
                 text = f'cannot find the volume "{volume}" referenced by FileKeyRef'
-                raise environment.ContainerEnvError(text)
+                raise environment_errors.ContainerEnvError(text)
             return env_files.read(context.volumes[volume].path, path, key)
 
         env_files = env_file.EnvFiles()
@@ -308,7 +317,7 @@ class ContainerRunner:
         target = cast("v1.EphemeralContainer", spec).get("targetContainerName")
         target_status = self._runtime_cache.get(meta.uid_of(pod)).find(target) if target else None
         if target and target_status is None:
-            raise cri_translation.ContainerConfigError(f"unable to find target container {target}")
+            raise config_errors.ContainerConfigError(f"unable to find target container {target}")
         inputs = cri_translation.Inputs(
             volume_groups=context.volume_groups,
             image=image,
@@ -451,15 +460,7 @@ class ContainerRunner:
 
     def grace_period(self, pod: v1.Pod, spec: v1.Container | None, probe: str = "") -> int:
         """Returns the grace period in seconds from the deletion, else the failed probe, else the pod."""
-        deletion_grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
-        if deletion_grace is not None:
-            return int(deletion_grace)
-        probes = cast("Mapping[str, v1.Probe]", spec or {})
-        probe_grace = (probes.get(probe) or {}).get("terminationGracePeriodSeconds")
-        if probe_grace is not None:
-            return int(probe_grace)
-        grace = pod_util.spec_of(pod).get("terminationGracePeriodSeconds")
-        return 30 if grace is None else int(grace)
+        return grace_periods.grace_period(pod, spec, probe)
 
     async def kill(
         self,
@@ -485,7 +486,7 @@ class ContainerRunner:
         if turn is not None and grace > 0:
             grace -= await self._wait_for_stop_order(turn, grace)
         try:
-            await self._runtime.stop_container(status.id, max(grace, _MIN_GRACE_SECONDS))
+            await self._runtime.stop_container(status.id, max(grace, grace_periods.MIN_SECONDS))
         except client.RuntimeCallError as error:
             if not error.is_not_found:
                 raise

@@ -24,6 +24,7 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
     cgroups,
     cni_cache,
+    config_errors,
     container_gc,
     containers,
     cri_translation,
@@ -171,7 +172,7 @@ class RuntimeManager:
                 context.users,
                 context.volume_groups,
             )
-        except cri_translation.ContainerConfigError as error:
+        except config_errors.ContainerConfigError as error:
             self._record_sandbox_failure(pod, error)
             raise SandboxError(str(error)) from error
 

@@ -16,7 +16,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from control_plane.api import meta, quantity, v1
-from control_plane.node.kubelet import environment, limits, offloading, pod_util
+from control_plane.node.kubelet import (
+    downward_api,
+    environment_errors,
+    limits,
+    offloading,
+    pod_util,
+)
 from control_plane.node.kubelet.volumes import atomic_writer, mounts, nested_mounts, payload, tmpfs_size
 
 #: A larger volume is written by the thread for bulk work.
@@ -47,7 +53,11 @@ class FileVolumes:
     """Sets up these volumes for one sync of one pod. They share its budget, and take turns."""
 
     def __init__(
-        self, pod: v1.Pod, facts: environment.DownwardApiValues, sources: ContentSources, capacity_memory: int
+        self,
+        pod: v1.Pod,
+        facts: downward_api.DownwardApiValues,
+        sources: ContentSources,
+        capacity_memory: int,
     ) -> None:
         self._pod = pod
         self._facts = facts
@@ -173,9 +183,9 @@ class FileVolumes:
             if field not in self._field_sizes:
                 try:
                     self._field_sizes[field] = len(
-                        environment.resolve_field_ref(self._pod, field, self._facts)
+                        downward_api.resolve_field_ref(self._pod, field, self._facts)
                     )
-                except environment.ContainerEnvError as error:
+                except environment_errors.ContainerEnvError as error:
                     raise payload.VolumeError(str(error)) from error
             size += self._field_sizes[field]
         return _Size(sum(_entries_for_path(item["path"]) for item in items), size)

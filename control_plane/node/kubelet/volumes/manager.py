@@ -19,7 +19,7 @@ import msgspec
 
 from control_plane.api import meta, v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import environment, metrics, offloading, pod_util
+from control_plane.node.kubelet import downward_api, metrics, offloading, pod_util
 from control_plane.node.kubelet.volumes import (
     atomic_writer,
     block_devices,
@@ -147,7 +147,7 @@ class VolumeManager:
         csi_names = self._csi_plugin.csi_volumes.volumes_in_use() if self._csi_plugin is not None else []
         return sorted(self._remote_volumes.volumes_in_use().union(csi_names))
 
-    async def mount(self, pod: v1.Pod, facts: environment.DownwardApiValues) -> Mapping[str, MountedVolume]:
+    async def mount(self, pod: v1.Pod, facts: downward_api.DownwardApiValues) -> Mapping[str, MountedVolume]:
         """Mounts a pod's volumes concurrently and returns them by name.
 
         Raises: MountFailed for the first failed volume that was not set up before. See ``refresh_failures``.

@@ -13,7 +13,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet import environment_errors, pod_util
+from control_plane.node.kubelet.downward_api import (
+    DownwardApiValues,
+    resolve_field_ref,
+    resolve_resource_field_ref,
+)
 from control_plane.node.kubelet.volumes.atomic_writer import File
 
 
@@ -92,11 +97,11 @@ def _file_mode(item: v1.KeyToPath | v1.DownwardAPIVolumeFile, default: int) -> i
 def downward_api_payload(
     source: v1.DownwardAPIVolumeSource | v1.DownwardAPIProjection,
     pod: v1.Pod,
-    facts: environment.DownwardApiValues,
+    facts: DownwardApiValues,
     default_mode: int,
 ) -> Payload:
     files: Payload = {}
-    field_text = functools.cache(lambda path: environment.resolve_field_ref(pod, path, facts))
+    field_text = functools.cache(lambda path: resolve_field_ref(pod, path, facts))
     find_container = functools.cache(lambda name: pod_util.find_container(pod, name))
     for item in source.get("items") or ():
         try:
@@ -107,8 +112,8 @@ def downward_api_payload(
                 owner = find_container(reference.get("containerName") or "")
                 if owner is None:
                     raise VolumeError(f"container {reference.get('containerName')} not found")
-                text = environment.resolve_resource_field_ref(owner, reference, facts.allocatable)
-        except environment.ContainerEnvError as error:
+                text = resolve_resource_field_ref(owner, reference, facts.allocatable)
+        except environment_errors.ContainerEnvError as error:
             raise VolumeError(str(error)) from error
         files[item["path"]] = File(text.encode(), _file_mode(item, default_mode))
     return files
@@ -117,7 +122,7 @@ def downward_api_payload(
 def projected_payload(
     source: v1.ProjectedVolumeSource,
     pod: v1.Pod,
-    facts: environment.DownwardApiValues,
+    facts: DownwardApiValues,
     lookup: Lookup,
     credential_files: Mapping[int, Mapping[str, str]],
 ) -> Payload:

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from control_plane.node.kubelet import environment
+from control_plane.node.kubelet import downward_api
 
-FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})
+FACTS = downward_api.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})

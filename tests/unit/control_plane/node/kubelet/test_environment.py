@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import environment, variable_expansion
+from control_plane.node.kubelet import downward_api, environment, environment_errors, variable_expansion
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cri_translation
 
-FACTS = environment.DownwardApiValues(
+FACTS = downward_api.DownwardApiValues(
     node_name="node-1",
     host_ips=("192.0.2.1",),
     pod_ips=("10.0.0.9",),
@@ -80,7 +80,7 @@ def test_binary_secret_value_reaches_container_env_unchanged() -> None:
 
 
 def test_unsupported_field_path_is_rejected() -> None:
-    with pytest.raises(environment.ContainerEnvError, match=r"unsupported fieldPath: spec\.secret"):
+    with pytest.raises(environment_errors.ContainerEnvError, match=r"unsupported fieldPath: spec\.secret"):
         build_environment({"env": [field_ref_env("spec.secret")]})
 
 
@@ -125,7 +125,7 @@ def test_env_from_and_key_refs_are_merged_and_later_entries_win() -> None:
     ],
 )
 def test_missing_env_reference_is_error_unless_optional(reference: dict[str, Any], message: str) -> None:
-    with pytest.raises(environment.ContainerEnvError) as caught:
+    with pytest.raises(environment_errors.ContainerEnvError) as caught:
         build_environment({"env": [{"name": "V", "valueFrom": reference}]})
     assert str(caught.value) == message
     kind = next(iter(reference))
@@ -173,4 +173,4 @@ def test_variable_references_are_expanded_and_escaped(text: str, expanded: str) 
 def test_zero_or_missing_limit_resolves_to_allocatable_except_huge_pages(resource, expected):
     container = {"name": "c", "resources": {"limits": {"memory": "0"}}}
     allocatable = {"memory": "1Ki", "cpu": "4", "hugepages-2Mi": "4Mi"}
-    assert environment.resolve_resource_field_ref(container, {"resource": resource}, allocatable) == expected
+    assert downward_api.resolve_resource_field_ref(container, {"resource": resource}, allocatable) == expected

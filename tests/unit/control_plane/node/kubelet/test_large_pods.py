@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import environment, limits, pod_actions, resource_conversion
+from control_plane.node.kubelet import downward_api, environment, limits, pod_actions, resource_conversion
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.references import References
@@ -25,7 +25,7 @@ from control_plane.node.kubelet.volumes import env_file, nested_mounts, payload
 from tests.parity.kubelet.scenarios import container
 from tests.unit.control_plane.node.kubelet.scripted_node import wait_until
 
-FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={"cpu": "1"})
+FACTS = downward_api.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={"cpu": "1"})
 
 
 def many(count: int, item: Callable[[int], Any]) -> list[Any]:

@@ -16,11 +16,11 @@ import pytest
 from control_plane.apiserver.registry.validation import volume_sources
 from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import frames
-from control_plane.node.kubelet import environment, variable_expansion
+from control_plane.node.kubelet import downward_api, environment, variable_expansion
 from control_plane.node.kubelet.certificates import pem
 from control_plane.node.kubelet.runtime import image_pulls, probe_and_hook_actions, registry_credentials
 
-FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})
+FACTS = downward_api.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={})
 
 
 def texts(pieces: list[str], most: int) -> list[str]:

@@ -27,6 +27,7 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.node import (
     admission,
     allocatable_enforcement,
+    node_capacity,
     oom_events,
     status,
     status_updater,
@@ -47,15 +48,15 @@ def test_long_node_name_gets_valid_hostname_label(name: str) -> None:
 
 
 def test_allocatable_is_capacity_minus_reservations() -> None:
-    allocatable = status.allocatable(status_input())
+    allocatable = node_capacity.allocatable(status_input())
     assert (allocatable["cpu"], allocatable["memory"], allocatable["pods"]) == ("1900m", "4091904Ki", "110")
     assert allocatable["ephemeral-storage"] == str(9 * 2**30)
 
 
 def test_reservation_exceeding_capacity_is_reported() -> None:
     """The limit for all pods together would be zero."""
-    assert status.excess_reservation_message(status_input()) == ""
-    message = status.excess_reservation_message(
+    assert node_capacity.excess_reservation_message(status_input()) == ""
+    message = node_capacity.excess_reservation_message(
         status_input(reserved={"memory": "5Gi", "cpu": "2", "pid": "100"})
     )
     assert message.startswith(
@@ -65,7 +66,7 @@ def test_reservation_exceeding_capacity_is_reported() -> None:
 
 def test_extended_resources_in_capacity_are_allocatable() -> None:
     node = {"status": {"capacity": {"cpu": "64", "example.com/gpu": "3", "hugepages-2Mi": "7"}}}
-    node_status = status.build_node_status(status_input(extended=status.extended_resources(node)))
+    node_status = status.build_node_status(status_input(extended=node_capacity.extended_resources(node)))
     assert node_status["capacity"]["example.com/gpu"] == node_status["allocatable"]["example.com/gpu"] == "3"
     assert "hugepages-2Mi" not in node_status["capacity"]
 

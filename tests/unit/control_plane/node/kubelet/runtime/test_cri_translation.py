@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet.runtime import cri_translation, dns
+from control_plane.node.kubelet.runtime import config_errors, cri_translation, dns
 
 NODE = cri_translation.Node(name="n", memory_capacity=1 << 33, root_dir="/r", cluster_domain="cluster.local")
 MI = 1 << 20
@@ -48,6 +48,6 @@ def test_pod_level_limit_applies_to_containers_without_limit() -> None:
 def test_too_long_fqdn_hostname_is_reported() -> None:
     pod_object = pod({}, hostname="h" * 44, subdomain="s", setHostnameAsFQDN=True)
     with pytest.raises(
-        cri_translation.ContainerConfigError, match=r"is too long \(64 characters is the max, 67 characters"
+        config_errors.ContainerConfigError, match=r"is too long \(64 characters is the max, 67 characters"
     ):
         cri_translation.build_sandbox_config(pod_object, 0, dns.Resolver(), "/", NODE)

@@ -16,8 +16,8 @@ from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
+    config_errors,
     credential_verification,
-    cri_translation,
     image_pulls,
     image_volumes,
     pull_records,
@@ -235,6 +235,6 @@ def test_image_volume_is_rejected_if_runtime_lacks_support(
     runtime: str, sub_path: str, problem: str | None
 ) -> None:
     image = cri.ImageSpec(image="sha256:1")
-    with pytest.raises(cri_translation.ContainerConfigError, match=problem) if problem else nullcontext():
+    with pytest.raises(config_errors.ContainerConfigError, match=problem) if problem else nullcontext():
         mount = image_volumes.build_mount({"mountPath": "/data"}, image, sub_path, runtime)
         assert mount == cri.Mount(container_path="/data", image=image, image_sub_path=sub_path, readonly=True)

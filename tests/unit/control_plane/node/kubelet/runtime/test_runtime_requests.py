@@ -7,14 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import environment
+from control_plane.node.kubelet import downward_api
 from control_plane.node.kubelet.config_map_and_secret_watches import CacheTimeout
 from control_plane.node.kubelet.cri import labels, replies
 from control_plane.node.kubelet.cri.client import RuntimeCallError, RuntimeClient
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.pods.mirror import MirrorClient
 from control_plane.node.kubelet.pods.references import References
-from control_plane.node.kubelet.runtime import cri_translation, dns, image_pulls
+from control_plane.node.kubelet.runtime import config_errors, cri_translation, dns, image_pulls
 from control_plane.node.kubelet.runtime.termination_messages import termination_message
 
 NODE = cri_translation.Node(name="n", memory_capacity=1 << 30, root_dir="/k", more_masked_paths=("/sys/x",))
@@ -45,7 +45,7 @@ def test_sysctl_names_are_sent_to_runtime_with_dot_separators(written, sent):
 
 @pytest.mark.parametrize("uid", [-1, 1 << 32])
 def test_run_as_non_root_rejects_image_uid_that_overflows(uid):
-    with pytest.raises(cri_translation.ContainerConfigError, match=r"invalid user id .*container: c\)$"):
+    with pytest.raises(config_errors.ContainerConfigError, match=r"invalid user id .*container: c\)$"):
         cri_security_context(pod(securityContext={"runAsNonRoot": True}), uid)
 
 
@@ -113,7 +113,7 @@ def test_container_that_cannot_run_gets_no_termination_message_from_logs(tmp_pat
 
 
 def test_downward_api_quotes_values_like_go():
-    text = environment.resolve_field_ref(pod({"a": 'é"\x1b\x7f\u200b\n'}), "metadata.annotations", None)
+    text = downward_api.resolve_field_ref(pod({"a": 'é"\x1b\x7f\u200b\n'}), "metadata.annotations", None)
     assert text == r'a="é\"\x1b\x7f\u200b\n"'
 
 
