@@ -69,6 +69,7 @@ nav:
       - ports.md
       - limits.md
       - metrics.md
+      - support-matrix.md
       - compatibility.md
       - api-differences.md
       - performance.md
