@@ -19,6 +19,8 @@ ROOT = Path(__file__).parents[1]
 _LINK = re.compile(r"(?<=\]\()(?![a-z]+://)([^)#\s]+)")
 #: Where a line may break in a name or path: after punctuation, before a capital, or else after 20 letters.
 _BREAK = re.compile(r"(?<=\w[/._:=,|])(?=[A-Za-z])|(?<=[a-z]{3})(?=[A-Z][a-z])|\w{20}(?=\w)")
+#: Comments in table rows name constants and tests. `_fit_table` would escape their ends.
+_COMMENT = re.compile(r"<!--.*?-->")
 _LONG_WORD = re.compile(r"\S{25,}")
 _PROJECT_FILES = (
     *("*.md", "LICENSE", "benchmarks/README.md", "tests/chaos/README.md", "tests/conformance/README.md"),
@@ -48,7 +50,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         target = site_path(posixpath.normpath(posixpath.join(directory, link[0])))
         return posixpath.relpath(target, posixpath.dirname(page.file.src_uri) or ".")
 
-    return _LINK.sub(rewrite_link, markdown)
+    return _LINK.sub(rewrite_link, _COMMENT.sub("", markdown))
 
 
 def on_post_page(output: str, **_: Any) -> str:

@@ -143,6 +143,7 @@ def test_the_manual_builds_into_a_site_whose_search_finds_standard_terms(tmp_pat
         "directory",
     )
     assert [term for term in terms if not re.search(rf"\b{term}\b", index)] == []
+    assert "HANDSHAKE_SECONDS" not in (tmp_path / "limits/index.html").read_text()
 
 
 def test_every_kubeforge_metric_is_documented() -> None:
