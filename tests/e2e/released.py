@@ -10,7 +10,7 @@ RELEASED = ("4239287", "32626983", "9fba214f", "2c9421c2")
 """The commits that were released, oldest first. CI upgrades from the newest, and tier 3 from the others."""
 
 
-def install_release(commit: str, directory: Path) -> Path:
+def install_release(commit: str, directory: Path) -> list[str]:
     """Returns the release's `kubeforge` command."""
     archive = directory / "released.tar"
     result = run("git", "-C", REPOSITORY, "archive", f"--output={archive}", commit, expect=None)
@@ -23,4 +23,5 @@ def install_release(commit: str, directory: Path) -> Path:
     # The first two releases do not pin their indirect dependencies.
     constraints = directory / "scripts/constraints.txt"
     run(uv, *install, *(("--constraints", constraints) if constraints.exists() else ()), seconds=300)
-    return directory / "venv/bin/kubeforge"
+    # PYTHONPATH could make it run this checkout's code.
+    return ["env", "--unset=PYTHONPATH", str(directory / "venv/bin/kubeforge")]

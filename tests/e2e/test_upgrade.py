@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -38,14 +37,14 @@ def commit(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def released_command(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released_command(commit: str, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """The command `kubeforge` of the older release, from this repository's own history."""
     return install_release(commit, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture(scope="module")
 def cluster(
-    commit: str, released_command: Path, tmp_path_factory: pytest.TempPathFactory
+    commit: str, released_command: list[str], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
     """A load balancer, three control-plane machines and two workers of the older release, with workloads."""
     inventory = copy_inventory("local.yml", name="e2e-upgrade", network="10.95.0.0/24")
@@ -62,7 +61,7 @@ def cluster(
         # The first release's load balancer takes slow API servers for dead ones, so it may need several runs.
         for _ in range(3 if commit == FIRST else 1):
             result = run(
-                released_command, "up", "-i", cluster.inventory, seconds=ROLLOUT_SECONDS, expect=None
+                *released_command, "up", "-i", cluster.inventory, seconds=ROLLOUT_SECONDS, expect=None
             )
             if result.returncode not in TOO_SLOW:
                 break
