@@ -18,7 +18,7 @@ from pathlib import PurePath
 from types import FrameType
 from typing import Final
 
-from prometheus_client import Histogram
+from prometheus_client import Gauge, Histogram
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +51,9 @@ CPU_STALLS: Final = Histogram(
     "kubeforge_event_loop_stall_cpu_seconds",
     "CPU time that the process used during each stall. It is much less if the machine is overloaded.",
     buckets=_BUCKETS,
+)
+TASKS: Final = Gauge(
+    "kubeforge_event_loop_tasks", "Unfinished tasks of the event loop, like Go's goroutines."
 )
 
 #: The request that a task, or a thread by its identifier, is handling. `str()` of the value is logged.
@@ -141,11 +144,13 @@ class Monitor:
             while not stop_event.wait(self.capture_stall_cause()):
                 pass
 
+        TASKS.set_function(lambda: len(asyncio.all_tasks(self._loop)))
         heartbeat_and_reschedule()
         threading.Thread(target=watch_for_stalls, name="stall-watchdog", daemon=True).start()
         try:
             yield
         finally:
+            TASKS.set_function(lambda: 0)
             stop_event.set()
             if self._timer is not None:
                 self._timer.cancel()

@@ -92,3 +92,14 @@ async def test_stall_with_little_cpu_time_does_not_hide_an_expensive_one(
         clocks.cpu += cpu_seconds
         monitor.record_heartbeat()
     assert "(0.300 s of CPU)" in caplog.records[1].getMessage()
+
+
+async def test_unfinished_tasks_are_counted() -> None:
+    release = asyncio.Event()
+    with stalls.Monitor().monitor_loop():
+        before = REGISTRY.get_sample_value("kubeforge_event_loop_tasks")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(release.wait())
+            assert REGISTRY.get_sample_value("kubeforge_event_loop_tasks") == before + 1
+            release.set()
+        assert REGISTRY.get_sample_value("kubeforge_event_loop_tasks") == before
