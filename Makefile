@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
 	test-flannel test-opensearch test-terraform test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
-	test-growth test-growth-sample test-convergence test-convergence-sample test-cloud fuzz collection bench coverage coverage-report audit release
+	test-growth test-growth-sample test-convergence test-convergence-sample test-platform test-soak test-cloud fuzz collection bench coverage coverage-report audit release
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -133,7 +133,7 @@ TIER1 := lint test-unit test-sqlite test-single-node
 TIER2 := test-system test-parity-replay test-chaos-loopback test-growth-sample test-roles test-ha test-convergence-sample
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
 	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-growth test-chaos test-opensearch \
-	test-convergence test-terraform
+	test-convergence test-terraform test-platform test-soak
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -173,6 +173,12 @@ test-convergence-sample: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 
 test-convergence: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## every change of the inventory gives the same cluster as a fresh install; needs Go 1.26
 	$(CLUSTER_TESTS) -rP tests/convergence
+
+test-platform: $(STAMP) $(APT_STAMP) $(CLIENTS)  ## Calico, Prometheus, operators and GitOps through an upgrade and a restore; PLATFORM_SOURCES=DIRECTORY
+	$(CLUSTER_TESTS) --capture=no tests/platform_stack/test_platform.py
+
+test-soak: $(STAMP) $(APT_STAMP) $(CLIENTS)  ## the same software under two hours of churn; SOAK_MINUTES=20
+	$(CLUSTER_TESTS) --capture=no tests/platform_stack/test_soak.py
 
 test-go: $(STAMP) $(APT_STAMP) $(CLIENTS) $(GO_PROGRAMS)
 	$(COMPONENT_TESTS) -m tier3

@@ -30,6 +30,8 @@ jobs:
           - suites: test-parity test-opensearch test-terraform
           - suites: test-chaos test-growth
           - suites: test-convergence
+          - suites: test-platform
+          - suites: test-soak
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

@@ -89,6 +89,10 @@ def _prometheus(cluster: Cluster, endpoint: str, **parameters: str) -> Any:
     return _get(cluster, _PROMETHEUS, f"/api/v1/{endpoint}?{urllib.parse.urlencode(parameters)}")["data"]
 
 
+def query(cluster: Cluster, expression: str) -> list[Object]:
+    return list(_prometheus(cluster, "query", query=expression)["result"])
+
+
 def _check_targets(cluster: Cluster) -> None:
     nodes = names(cluster.get("nodes")["items"])
     expected = {(job, cluster.addresses[node]) for job in _NODE_JOBS for node in nodes}
@@ -105,7 +109,7 @@ def _check_targets(cluster: Cluster) -> None:
 
     eventually(problems, lambda found: not found, seconds=_SECONDS, what="every target up")
     eventually(
-        lambda: _prometheus(cluster, "query", query="kube_node_info")["result"],
+        lambda: query(cluster, "kube_node_info"),
         lambda samples: {sample["metric"]["node"] for sample in samples} == set(nodes),
         seconds=_SECONDS,
         what="the current nodes in kube-state-metrics",
@@ -216,15 +220,17 @@ def _check_autoscaling(stack: Stack) -> None:
         ]
         return deployment["status"].get("readyReplicas", 0), autoscaler["status"]
 
-    eventually(
-        state,
-        lambda found: found[0] == found[1].get("desiredReplicas") == workers,
-        seconds=_SECONDS,
-        what=f"{workers} workers for a queue of {length}",
+    if stack.is_upgraded:  # Release 0.4 cannot read the adapter's version of the custom metrics API.
+        eventually(
+            state,
+            lambda found: found[0] == found[1].get("desiredReplicas") == workers,
+            seconds=_SECONDS,
+            what=f"{workers} workers for a queue of {length}",
+        )
+    [sample] = eventually(
+        lambda: query(cluster, f"max(queue_length) == {length}"), seconds=_SECONDS, what="the new length"
     )
-    [sample] = _prometheus(cluster, "query", query="max(queue_length)")["result"]
     time, value = sample["value"]
-    assert value == str(length), sample
     stack.memory.setdefault("monitoring-samples", {})[str(time)] = value
 
 

@@ -1,0 +1,60 @@
+"""Under steady churn on the platform suite's cluster, no service keeps growing.
+
+It takes SOAK_MINUTES, by default 120, of which the first quarter lets caches fill.
+"""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import os
+import time
+from pathlib import Path
+
+from tests.platform_stack import churn, usage
+from tests.platform_stack.platform_site import Site, prepare_site
+from tests.platform_stack.products import monitoring
+
+#: Idle work and scrapes that have kept the event loop busy for 250 ms of CPU time.
+_AVOIDABLE_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\).*(memory\.py|GET /metrics)"
+
+
+def sample(site: Site) -> dict[usage.Series, float]:
+    tasks = {
+        (series["metric"]["instance"], series["metric"]["job"], "tasks"): float(series["value"][1])
+        for series in monitoring.query(site.stack.cluster, "kubeforge_event_loop_tasks")
+    }
+    assert tasks
+    return usage.of_units(site.servers) | tasks
+
+
+def soak(site: Site, seconds: float) -> None:
+    started_at = time.time()
+    samples: dict[usage.Series, list[float]] = collections.defaultdict(list)
+    for number in itertools.takewhile(lambda _: time.time() < started_at + seconds, itertools.count(1)):
+        churn.run_once(site.stack.cluster, f"churn-{started_at:.0f}-{number}")
+        elapsed = time.time() - started_at
+        print(f"pass {number} ended after {elapsed / 60:.1f} minutes", flush=True)
+        if elapsed > seconds / 4:
+            for series, value in sample(site).items():
+                samples[series].append(value)
+
+    # A unit that a timer starts is rarely running.
+    most = max(map(len, samples.values()))
+    assert most >= 3, "too few passes for a trend"
+    steady = {series: values for series, values in samples.items() if len(values) >= max(3, most / 2)}
+    for series, values in sorted(steady.items()):
+        if series[2] != "PID":
+            print(*series, *(f"{floor:.0f}" for floor in usage.floors(values)), sep="\t")
+    assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
+    assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []
+
+
+def test_no_service_keeps_growing(tmp_path: Path) -> None:
+    with prepare_site(tmp_path) as site:
+        site.stack.is_upgraded = True
+        site.write_inventory()
+        site.kubeforge("up")
+        site.use_everything()
+        soak(site, 60 * float(os.environ.get("SOAK_MINUTES") or 120))
+        site.use_everything()
