@@ -13,6 +13,7 @@ import measure
 import msgspec
 
 from comparison.side import Failure
+from control_plane.lib.tls import openssl
 from tests.component.apiserver.running_server import RunningServer
 
 CLIENT_GO = measure.ROOT / ".cache/bin/client-go-load"
@@ -92,6 +93,8 @@ def job_sender(server: RunningServer, group: str = "system:masters") -> Iterator
 
 def _send_with_python(server: RunningServer, group: str, job: Job) -> Timing:
     context = server.user("bench", group).context
+    # Go's clients offer X25519. Some systems make OpenSSL offer P-384, which would dominate each handshake.
+    openssl.speed_up_handshakes(context)
     pending, latencies = iter(job.requests), []
 
     def connect() -> http.client.HTTPSConnection:
