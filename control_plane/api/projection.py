@@ -6,8 +6,9 @@ is passed through as text.
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypedDict
 
 import msgspec
@@ -17,6 +18,12 @@ from control_plane.api.meta import Object
 
 #: As the last part of a path: the keys of a map are needed, but not its values.
 KEYS: Final = "*"
+#: Bytes in which the end of the metadata is looked for.
+_MAX_METADATA_BYTES: Final = 16 << 10
+#: Text without quotes is elided if it has twice this many bytes, and possibly if it has this many.
+_LONG_STRING_BYTES: Final = 2 << 10
+#: This is valid JSON only inside a string, and decoding and encoding do not change it.
+_ELIDED: Final = b"(elided)"
 
 _typed_dict: Final[Any] = TypedDict
 
@@ -42,11 +49,53 @@ class Projection:
 
     def project_json(self, data: bytes) -> bytes:
         """The object's JSON without the parts that are not needed."""
+        shortened = elide_long_strings(data)
+        if shortened is not data:
+            with contextlib.suppress(msgspec.DecodeError):  # What was elided was not in a string.
+                result = self._project(shortened)
+                if _ELIDED not in result:
+                    return result
+        return self._project(data)
+
+    def _project(self, data: bytes) -> bytes:
         obj = self.decode(data)
         for name in self._keys_only_paths:
             if obj.get(name):
                 obj[name] = dict.fromkeys(obj[name])
         return msgspec.json.encode(obj)
+
+
+def elide_long_strings(data: bytes) -> bytes:
+    """Replaces long stretches between two quotes with a marker, or returns ``data`` itself if it has none.
+
+    Searching for a quote is many times faster than the decoder's way of skipping a string.
+    """
+    parts: list[bytes] = []
+    copied, probe = 0, _LONG_STRING_BYTES
+    while (end := data.find(b'"', probe)) > 0:
+        if end - probe >= _LONG_STRING_BYTES and not data.endswith(b"\\", 0, end):
+            parts.append(data[copied : data.rfind(b'"', 0, probe) + 1])
+            copied = end
+        probe = end + _LONG_STRING_BYTES
+    return _ELIDED.join((*parts, data[copied:])) if parts else data
+
+
+def decode_through_metadata(decode: Callable[[bytes], Object], data: bytes) -> Object:
+    """Applies ``decode`` to an object without the fields that follow its metadata, if they are easy to find.
+
+    The text is cut before a key. What remains is a complete object only if that key is at the top level.
+    """
+    end = data.find(b',"spec":', 0, _MAX_METADATA_BYTES)
+    if end < 0:
+        end = data.find(b',"data":', 0, _MAX_METADATA_BYTES)
+    if end > 0:
+        try:
+            obj = decode(data[:end] + b"}")
+        except msgspec.DecodeError:
+            return decode(data)
+        if "metadata" in obj:
+            return obj
+    return decode(data)
 
 
 @functools.lru_cache(128)

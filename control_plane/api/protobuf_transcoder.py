@@ -9,15 +9,16 @@ only the fields that differ are encoded. The result is the message that `protobu
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from itertools import chain, compress, count, repeat
 from operator import ne
 from typing import Any, Final, TypedDict
 
 import msgspec
 
-from control_plane.api import memo, protobuf_encoder, protobuf_table, schema
+from control_plane.api import memo, projection, protobuf_encoder, protobuf_table, schema
 from control_plane.api.protobuf_encoder import Encode, encode_length
 
 #: Messages below the top level that differ from object to object, so that only their fields repeat.
@@ -31,6 +32,10 @@ _PER_OBJECT_MESSAGES: Final = frozenset(
         "io.k8s.apimachinery.pkg.apis.meta.v1.ManagedFieldsEntry",
     )
 )
+#: Messages whose lists are the same in all replicas, except for the random name of the token's volume.
+_MESSAGES_WITH_TOKEN_VOLUME: Final = frozenset(("io.k8s.api.core.v1.Container", "io.k8s.api.core.v1.Volume"))
+_TOKEN_VOLUME_PREFIX: Final = b'"kube-api-access-'
+_TOKEN_VOLUME: Final = re.compile(rb'"(kube-api-access-[a-z0-9]{5})"')
 #: Bytes of the longest fragment that is cached, and of all fragments together.
 _MAX_FRAGMENT_BYTES: Final = 8 << 10
 CACHE_BYTES: Final = 1 << 20
@@ -66,14 +71,44 @@ class _FragmentCache:
             if data is None:
                 value = _decode(text)
                 data = b"" if value is None else encode(value)
-                if len(text) <= _MAX_FRAGMENT_BYTES:
-                    if self.size_bytes > CACHE_BYTES:
-                        self.cache_clear()
-                    self.size_bytes += len(text) + len(data) + _ENTRY_OVERHEAD_BYTES
+                if self._reserve(text, data):
                     encoded_by_json[text] = data
             return data
 
         return encode_cached
+
+    def cached_replica_encoder(self, decode: Callable[[bytes], Any], encode: Encode) -> Encode:
+        """Like `cached_encoder`, but caches what surrounds the name of the token's volume.
+
+        All such names have the same length, so another one fits between the same pieces.
+        """
+        pieces_by_json: dict[tuple[bytes, ...], list[bytes]] = {}
+        self.field_caches.append(pieces_by_json)
+
+        def encode_cached(raw: msgspec.Raw) -> bytes:
+            text = b"%b" % raw
+            match = _TOKEN_VOLUME.match(text, text.rfind(_TOKEN_VOLUME_PREFIX))
+            name = match[1] if match else b""
+            key = tuple(text.split(name)) if name else (text,)
+            pieces = pieces_by_json.get(key)
+            if pieces is not None:
+                return name.join(pieces)
+            data = encode(decode(text) or ())
+            pieces = data.split(name) if name else [data]
+            if len(pieces) == len(key) and self._reserve(text, data):
+                pieces_by_json[key] = pieces
+            return data
+
+        return encode_cached
+
+    def _reserve(self, text: bytes, data: bytes) -> bool:
+        """Accounts for a new fragment, unless it is too long to be cached."""
+        if len(text) > _MAX_FRAGMENT_BYTES:
+            return False
+        if self.size_bytes > CACHE_BYTES:
+            self.cache_clear()
+        self.size_bytes += len(text) + len(data) + _ENTRY_OVERHEAD_BYTES
+        return True
 
     def cache_clear(self) -> None:
         self.size_bytes = 0
@@ -93,6 +128,8 @@ def message_transcoder(definition: str, only_field: str = "") -> Callable[[bytes
     types, fields = _compile_layout(layout, top=True)
     encode = protobuf_encoder.fields_encoder(fields)
     decode_fields = msgspec.json.Decoder(_typed_dict("Fields", types, total=False)).decode
+    if only_field == "metadata":
+        decode_fields = partial(projection.decode_through_metadata, decode_fields)
 
     def transcode(data: bytes) -> bytes:
         try:
@@ -138,7 +175,14 @@ def _compile_field(field_number: int, type_: schema.Type, *, top: bool) -> tuple
     if type_.form == "list" and element is not None and element.definition in _PER_OBJECT_MESSAGES:
         decoded_type, encoder = _compile_nested_message(prefix, element.definition)
         list_type = list[decoded_type] | None  # type: ignore[valid-type]
-        return list_type, lambda items: b"".join(map(encoder, items, chain(_POSITIONS, repeat(-1))))
+
+        def encode_items(items: list[Any]) -> bytes:
+            return b"".join(map(encoder, items, chain(_POSITIONS, repeat(-1))))
+
+        if element.definition in _MESSAGES_WITH_TOKEN_VOLUME:
+            decode_items = msgspec.json.Decoder(list_type).decode
+            return msgspec.Raw, fragment_cache.cached_replica_encoder(decode_items, encode_items)
+        return list_type, encode_items
     if type_.form == "map" and element is not None and element.form == "bytes":
         return dict[str, bytes] | None, _binary_map_encoder(prefix)
     if type_.form == "any":

@@ -172,7 +172,7 @@ class Renderer:
             if len(entry.data) < _MIN_REDUCE_BYTES:
                 continue
             data = encoded_cache.shared_cache.peek(project_json, entry)
-            if data is None and len(entry.data) > responses.CHUNK_BYTES:
+            if data is None and len(projection.elide_long_strings(entry.data)) > responses.CHUNK_BYTES:
                 data = await offloading.offload(user, encoded_cache.shared_cache.get, project_json, entry)
             elif data is None:
                 data = encoded_cache.shared_cache.get(project_json, entry)

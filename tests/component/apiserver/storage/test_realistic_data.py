@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from control_plane.api import meta, protobuf
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.lib.datastore_files import archive, entries
@@ -55,6 +56,22 @@ async def rewrite_secrets(server: RunningServer) -> int:
         return await credential_renewal.rewrite_secrets(api)
 
 
+def assert_short_forms_match_secrets(server: RunningServer) -> None:
+    """The table and the metadata are built without reading the Secrets' values."""
+    path = f"/api/v1/namespaces/{dataset.NAMESPACES[0]}/secrets"
+    secrets = server.admin.get(path).json["items"]
+    assert secrets
+    table = server.admin.get(path, Accept="application/json;as=Table;v=v1;g=meta.k8s.io").json
+    assert [(row["cells"][1:3], row["object"]["metadata"]) for row in table["rows"]] == [
+        ([secret["type"], len(secret["data"])], secret["metadata"]) for secret in secrets
+    ]
+    accept = f"{protobuf.MEDIA_TYPE};as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
+    listing = server.admin.get(path, Accept=accept).body
+    kind = meta.GroupVersionKind("", "v1", "Secret")
+    for secret in secrets:
+        assert protobuf.encode_bare_message({"metadata": secret["metadata"]}, kind) in listing
+
+
 def test_realistic_data_survives_restart_key_rotation_and_backup(
     launch: Launcher, etcd: Etcd, tmp_path: Path
 ) -> None:
@@ -82,6 +99,7 @@ def test_realistic_data_survives_restart_key_rotation_and_backup(
     print(resource_usage_summary(server))
     pods = server.admin.get("/api/v1/pods?limit=1").json
     assert 1 + pods["metadata"]["remainingItemCount"] == sum(1 for _ in DATA.pods())
+    assert_short_forms_match_secrets(server)
     with timed_step("rotate"):
         assert asyncio.run(rewrite_secrets(server)) == len(expected)
     print(resource_usage_summary(server))

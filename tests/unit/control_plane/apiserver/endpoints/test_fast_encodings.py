@@ -15,6 +15,7 @@ import yaml
 
 from control_plane.api import (
     conversion,
+    projection,
     protobuf,
     protobuf_encoder,
     protobuf_table,
@@ -100,6 +101,154 @@ def assert_same_messages(resource, objects):
         assert decode(protobuf_transcoder.message_transcoder(type_definition)(data)) == decode(encode(obj))
         metadata = protobuf_transcoder.message_transcoder(type_definition, "metadata")(data)
         assert metadata == encode({"metadata": obj["metadata"]})
+
+
+TOKEN_VOLUME = "kube-api-access-#####"
+#: The name alone, inside other strings, and next to names that only resemble it.
+TOKEN_WORDS = (
+    *[TOKEN_VOLUME] * 6,
+    *(f"{TOKEN_VOLUME}x", f'"{TOKEN_VOLUME}"', f"é/{TOKEN_VOLUME}/{TOKEN_VOLUME}"),
+    *("kube-api-access-aaaaa", "kube-api-access-", "kube-api-access-éabc", "other"),
+)
+
+
+def replicas_of(pod: Any, *suffixes: str) -> list[Any]:
+    text = msgspec.json.encode(pod)
+    return [msgspec.json.decode(text.replace(b"#####", suffix.encode())) for suffix in suffixes]
+
+
+def random_replicas(seed: int) -> list[Any]:
+    rng = random.Random(seed)
+
+    def word() -> str:
+        return rng.choice(TOKEN_WORDS)
+
+    containers = [
+        {
+            "name": word(),
+            "env": [{"name": word(), "value": word()} for _ in range(rng.randrange(3))],
+            "volumeMounts": [{"name": word(), "mountPath": "/token"}],
+            rng.choice(("workingDir", "unknown")): word(),
+        }
+        for _ in range(rng.randrange(3))
+    ]
+    volumes = [{"name": word(), "csi": {"driver": "d", "volumeAttributes": {word(): word()}}}]
+    spec = {
+        "initContainers": rng.choice((None, containers[:1])),
+        "containers": containers,
+        "volumes": volumes,
+    }
+    return replicas_of(
+        {"metadata": {"name": "a"}, "spec": spec}, "aaaaa", "bcd12", "zzzzz", "toolong", "bcd12"
+    )
+
+
+def test_protobuf_of_replicas_has_each_pods_own_token_volume():
+    for seed in range(200):
+        assert_same_messages(BY_KIND["Pod"], random_replicas(seed))
+
+
+def test_containers_and_volumes_are_encoded_once_for_all_replicas():
+    transcode = protobuf_transcoder.message_transcoder("io.k8s.api.core.v1.Pod")
+    cache, volume = protobuf_transcoder.fragment_cache, {"name": TOKEN_VOLUME}
+    spec = {"containers": [{"volumeMounts": [volume]}], "volumes": [volume]}
+    cache.cache_clear()
+    sizes = set()
+    for pod in replicas_of({"spec": spec}, "aaaaa", "bbbbb", "ccccc"):
+        transcode(msgspec.json.encode(pod))
+        sizes.add(cache.size_bytes)
+    assert len(sizes) == 1
+    assert 0 not in sizes
+
+
+def test_metadata_is_complete_wherever_spec_and_data_occur():
+    rng = random.Random(1)
+    keys = ("a", "spec", "data", ',"spec":')
+
+    def some_map() -> dict[str, str]:
+        return {key: rng.choice((*keys, "x" * 17_000)) for key in rng.sample(keys, rng.randrange(4))}
+
+    for _ in range(300):
+        entries = [{"manager": "m", "fieldsV1": some_map()}]
+        metadata = {"labels": some_map(), "managedFields": entries, "name": "last"}
+        fields = [("kind", "ConfigMap"), ("metadata", metadata), ("data", some_map()), ("spec", some_map())]
+        rng.shuffle(fields)
+        assert_same_messages(BY_KIND["ConfigMap"], [dict(fields)])
+
+
+@pytest.mark.parametrize("key", [b"spec", b"data"])
+def test_metadata_is_converted_without_reading_what_follows_it(key):
+    transcode = protobuf_transcoder.message_transcoder("io.k8s.api.core.v1.ConfigMap", "metadata")
+    head = b'{"metadata":{"name":"a"}'
+    assert transcode(head + b',"%b":not read' % key) == transcode(head + b"}")
+
+
+def random_long_text(rng: random.Random) -> str:
+    pieces = ("x" * 2040, "y" * 5000, "é" * 2100, "z", '"', "\\", "\n", "\x01", "(elided)")
+    return "".join(rng.choices(pieces, k=rng.randrange(5)))
+
+
+@pytest.mark.parametrize(
+    "paths", [(), ("type", "data.*"), ("numbers",)], ids=["metadata", "table", "numbers"]
+)
+def test_projection_is_unchanged_by_eliding_long_strings(paths):
+    rng = random.Random(1)
+    for _ in range(300):
+        texts = [
+            random_long_text(rng) if rng.random() < share else "short" for share in (0.2, 0.2, 0.2, 1, 1)
+        ]
+        obj = {
+            "metadata": {"annotations": {"a": texts[0]}},
+            "type": texts[1],
+            "data": {texts[2]: texts[3], "b": texts[4]},
+            "numbers": [1] * rng.choice((1, 1, 1, 3000)),
+        }
+        expected = {name: obj[name] for name in ("metadata", *paths) if name in obj}
+        if "data.*" in paths:
+            expected["data"] = dict.fromkeys(obj["data"])
+        projected = projection.projection_for_paths(paths).project_json(msgspec.json.encode(obj))
+        assert projected == msgspec.json.encode(expected)
+
+
+def test_values_of_large_secrets_are_elided_before_decoding():
+    for secret in Dataset(scale=0.03).helm_secrets():
+        assert len(projection.elide_long_strings(msgspec.json.encode(secret))) < 1000
+
+
+#: How this release, earlier releases and upstream store an object.
+STORED_FORMS = {
+    "canonical": lambda obj: value.mark_canonical(value.encode(obj)),
+    "earlier-release": value.encode,
+    "sorted-keys": lambda obj: msgspec.json.encode(obj, order="sorted") + b"\n",
+    "protobuf": lambda obj: value.to_protobuf(value.encode(obj)),
+    "v1beta1": lambda obj: value.encode(obj | {"apiVersion": f"{obj['apiVersion']}beta1"}),
+}
+
+
+@pytest.mark.parametrize("form", STORED_FORMS)
+async def test_fast_paths_agree_with_general_ones_for_every_stored_form(form):
+    data = Dataset(scale=0.001)
+    objects = [*data.helm_secrets()]
+    for pod in list(data.pods())[:3]:
+        pod["spec"]["volumes"].append({"name": TOKEN_VOLUME, "projected": {}})
+        pod["spec"]["containers"][0]["volumeMounts"].append({"name": TOKEN_VOLUME, "mountPath": "/token"})
+        template = {"metadata": {"labels": {"a": "b"}}, "spec": pod["spec"]}
+        objects += replicas_of(pod, "aaaaa", "bbbbb")
+        deployment = {"kind": "Deployment", "apiVersion": "apps/v1", "spec": {"template": template}}
+        objects.append({"metadata": pod["metadata"]} | deployment)
+    for obj in objects:
+        resource = BY_KIND[obj["kind"]]
+        strategy = strategies.strategy_for(resource, event_ttl=60)
+        cache = ResourceCache(
+            "p",
+            registries.build_attributes_getter(strategy, resource.storage_version),
+            namespaced=False,
+            normalize=conversion.storage_normalizer(resource),
+            default=strategy.default,
+        )
+        served = cache.read("/registry/p/a", STORED_FORMS[form](obj), 7).decode()
+        assert_same_messages(resource, [served])
+        await assert_same_table(resource, [served])
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 2047, 2048, 16383, 16384, 1 << 21])
