@@ -54,7 +54,13 @@ def first_machine(cluster):
 
 
 def running_versions(cluster):
-    machines = json.loads(cluster.kubeforge("status", "-o", "json").stdout)["machines"]
+    """Waits until the cluster is healthy, which includes the metrics API."""
+    status = eventually(
+        lambda: json.loads(cluster.kubeforge("status", "-o", "json", expect=None).stdout),
+        lambda status: status["healthy"],
+        what="a healthy cluster",
+    )
+    machines = status["machines"]
     return {version for machine in machines for version in machine["upstream"].values()}
 
 

@@ -16,7 +16,7 @@ from control_plane.api import node_storage as names
 from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
-from kubeforge.config import dns, node_storage
+from kubeforge.config import dns, node_storage, software
 from kubeforge.inventory import hybrid, model, upstream
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
@@ -169,6 +169,9 @@ def template_values(
         else "",
         "csi_images": csi.sidecar_images(settings),
         "metrics_server": settings.metrics_server,
+        "metrics_server_addresses": sorted(machine.address for machine in inventory.control_plane)
+        if software.parse_version(upstream.api_server_version(inventory)) < (1, 34)
+        else [],
         "node_storage": has_storage,
         "encryption": settings.network.encryption != "none",
         "encryption_annotations": [node_addresses.WIREGUARD_KEY, node_addresses.IPSEC],

@@ -228,3 +228,10 @@ def test_roles_for_upstream_api_server_equal_our_default_roles(inventory):
             assert obj["rules"] == [rule for rule in default["rules"] if rule["verbs"] == ["approve"]]
         else:
             assert obj["rules"] == default["rules"]
+
+
+@pytest.mark.parametrize(("version", "has_endpoints"), [("1.33.4", True), ("1.34.3", False), ("", False)])
+def test_metrics_api_has_endpoints_only_for_api_servers_that_need_them(inventory, version, has_endpoints):
+    values = manifests.template_values(inventory(version), b"", "", "")
+    names = map(manifests.display_name, manifests.render(resources.path("templates/addons"), values))
+    assert ("Endpoints kube-system/metrics-server" in names) == has_endpoints
