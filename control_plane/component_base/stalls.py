@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import math
 import sys
@@ -77,11 +78,13 @@ class Monitor:
         self._stall_cause = (0.0, "")
         self._logged_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
+        self._last_collection_count = _count_large_collections()
 
     def record_heartbeat(self) -> float:
         """Records how late this call is. Returns the seconds until the next call is due."""
         now, cpu = self._clock(), self._cpu_clock()
         delay, cpu_seconds = now - self._heartbeat_due_at, cpu - self._last_cpu_seconds
+        collection_count = _count_large_collections()
         if delay >= MIN_COUNTED_SECONDS:
             STALLS.observe(delay)
             CPU_STALLS.observe(min(delay, cpu_seconds))
@@ -94,9 +97,13 @@ class Monitor:
                 cause = (
                     "; ".join(_describe_worker_threads(sys._current_frames())) or "the cause was not observed"
                 )
+            if collection_count != self._last_collection_count:
+                # Any allocation can start one, so the code that was running may not be to blame.
+                cause = f"a large garbage collection, and {cause}"
             log.warning(
                 "The event loop stalled for %.3f s (%.3f s of CPU): %s", delay, min(delay, cpu_seconds), cause
             )
+        self._last_collection_count = collection_count
         interval = self._next_interval(now, cpu_seconds)
         self._last_heartbeat_at, self._heartbeat_due_at, self._last_cpu_seconds = now, now + interval, cpu
         return interval
@@ -154,6 +161,10 @@ class Monitor:
             stop_event.set()
             if self._timer is not None:
                 self._timer.cancel()
+
+
+def _count_large_collections() -> int:
+    return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
 def _describe_worker_threads(frames: dict[int, FrameType]) -> list[str]:

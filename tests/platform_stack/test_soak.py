@@ -15,8 +15,10 @@ from tests.platform_stack import churn, usage
 from tests.platform_stack.platform_site import Site, prepare_site
 from tests.platform_stack.products import monitoring
 
-#: Idle work and scrapes that have kept the event loop busy for 250 ms of CPU time.
-_AVOIDABLE_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\).*(memory\.py|GET /metrics)"
+#: Stalls with at least 250 ms of CPU time.
+_BUSY_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\)"
+#: Those that a service causes itself, by idle work or by serving its metrics.
+_AVOIDABLE_STALL = _BUSY_STALL + r"(.*component_base/memory\.py|: GET ./metrics)"
 
 
 def sample(site: Site) -> dict[usage.Series, float]:
@@ -46,6 +48,7 @@ def soak(site: Site, seconds: float) -> None:
     for series, values in sorted(steady.items()):
         if series[2] != "PID":
             print(*series, *(f"{floor:.0f}" for floor in usage.floors(values)), sep="\t")
+    print(*site.journal_lines(_BUSY_STALL, since=started_at), sep="\n")
     assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
     assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 
 import pytest
@@ -103,3 +104,16 @@ async def test_unfinished_tasks_are_counted() -> None:
             assert REGISTRY.get_sample_value("kubeforge_event_loop_tasks") == before + 1
             release.set()
         assert REGISTRY.get_sample_value("kubeforge_event_loop_tasks") == before
+
+
+@pytest.mark.parametrize(("generation", "is_named"), [(0, False), (1, True), (2, True)])
+async def test_large_garbage_collection_is_named(
+    caplog: pytest.LogCaptureFixture, generation: int, is_named: bool
+) -> None:
+    clocks = Clocks()
+    gc.collect(1)  # Python is then far from starting one of its own.
+    monitor = clocks.monitor()
+    gc.collect(generation)
+    clocks.wall, clocks.cpu = 101.0, 100.4
+    monitor.record_heartbeat()
+    assert ("CPU): a large garbage collection, and " in caplog.text) is is_named
