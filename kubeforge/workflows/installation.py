@@ -125,12 +125,12 @@ def _register_deleted_nodes(context: Context, outcome: Outcome) -> None:
 
 def _roll_out_in_phases(context: Context, outcome: Outcome) -> converge.Result:
     """Apply the roles, in two rollouts if API servers and their clients get another minor version."""
-    phases = outcome.software.switch.phases
+    later_changes = kubernetes_version.second_rollout(outcome.inventory, outcome.software.switch)
     drains = kubernetes_version.nodes_to_drain(outcome.inventory, outcome.software.switch)
-    if len(phases) < 2:
+    if not later_changes:
         return _roll_out_roles(context, outcome, drains)
-    has_kubelets_first = any(change.component == "kubelet" for change in phases[0])
-    with kubernetes_version.holding_back(phases[1], outcome.facts, context.state):
+    has_kubelets_first = all(change.component != "kubelet" for change in later_changes)
+    with kubernetes_version.holding_back(later_changes, outcome.facts, context.state):
         first_result = _roll_out_roles(context, outcome, drains if has_kubelets_first else ())
     result = _roll_out_roles(context, outcome, () if has_kubelets_first else drains)
     counts = {name: count + first_result.changed[name] for name, count in result.changed.items()}

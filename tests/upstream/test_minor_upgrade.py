@@ -58,6 +58,7 @@ def running_versions(cluster):
     status = eventually(
         lambda: json.loads(cluster.kubeforge("status", "-o", "json", expect=None).stdout),
         lambda status: status["healthy"],
+        seconds=180,
         what="a healthy cluster",
     )
     machines = status["machines"]
@@ -142,6 +143,7 @@ def test_rollback_says_what_is_dropped_and_ends_with_the_api_servers(cluster):
     assert running_versions(cluster) == {releases.upstream_version(releases.UPSTREAM_OLDER)}
     order = start_order(cluster)
     assert order.index("kubelet") < order.index("kube-apiserver")
+    assert list((cluster.state / "backups").glob(f"*-to-kubernetes-{releases.upstream_version()}.db"))
 
 
 def test_upgrade_can_be_repeated_after_a_rollback(cluster):

@@ -15,10 +15,12 @@ from kubeforge import errors
 from kubeforge.config import software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.inventory import upstream as selection
-from kubeforge.operations.upgrade import api_usage
+from kubeforge.operations.upgrade import api_usage, upgrade
 from kubeforge.ssh import client as ssh
+from kubeforge.stages.bundle import release
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.software import installed, packages, stage
+from kubeforge.state import identity
 from kubeforge.state import local as states
 
 _SCRIPT = rf"""
@@ -63,8 +65,13 @@ def find_rollback(
 ) -> Rollback | None:
     """Read the machines that run upstream's binaries, and return what `plan_rollback` decides.
 
+    While a machine runs another release of KubeForge, only KubeForge itself can be rolled back.
+
     Raises: errors.MachineError, errors.StateError.
     """
+    releases = upgrade.machine_releases(facts_by_machine, identity.cluster_fingerprint(state))
+    if set(releases.values()) - {release.release_name()}:
+        return None
     running = {name: machine_facts.programs for name, machine_facts in facts_by_machine.items()}
     machines = [
         machine for machine in inventory.cluster if installed.upstream_versions(running[machine.name])

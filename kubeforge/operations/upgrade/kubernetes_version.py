@@ -16,7 +16,8 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge.inventory import model
+from kubeforge.config import software
+from kubeforge.inventory import model, upstream
 from kubeforge.operations.upgrade import rollout, upgrade
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.software import packages, stage, switching
@@ -76,22 +77,47 @@ def save_backup(
     progress: rollout.Progress,
     now: datetime.datetime,
 ) -> Path:
-    """Back up the datastore. When an interrupted change continues, its first backup is kept."""
+    """Back up the datastore.
+
+    These earlier backups are kept: the first one of an interrupted change, the one from before the upgrade
+    that a downgrade reverts, and those from before KubeForge's last upgrade.
+    """
     running_versions = {
-        f"{name}/{component}": program.version
+        (name, program.version)
         for name, machine_facts in facts_by_machine.items()
         for component, program in machine_facts.programs.items()
         if component.startswith("kube")
     }
-    members = {key.partition("/")[0] for key in running_versions} | {
+    members = {name for name, _ in running_versions} | {
         name for name, machine_facts in facts_by_machine.items() if machine_facts.has_etcd_data
     }
     machines = tuple(machine for machine in inventory.machines if machine.name in members)
-    target = inventory.settings.upstream.version or inventory.settings.kubernetes_version
-    change = upgrade.Upgrade(releases=running_versions, to=f"kubernetes-{target.removeprefix('v')}", waves=())
+    target = (inventory.settings.upstream.version or inventory.settings.kubernetes_version).removeprefix("v")
+    backups = sorted(state.backups_dir.glob("before-upgrade-*.db"))
+    keep = [file for file in backups if "-to-kubernetes-" not in file.name]
+    for version in {version for _, version in running_versions if version}:
+        if software.parse_version(version) > software.parse_version(target):
+            keep += [file for file in backups if file.name.endswith(f"-to-kubernetes-{version}.db")][:1]
+    change = upgrade.Upgrade(releases={}, to=f"kubernetes-{target}", waves=())
     return upgrade.save_backup(
-        msgspec.structs.replace(inventory, machines=machines), state, progress, now, change
+        msgspec.structs.replace(inventory, machines=machines), state, progress, now, change, keep
     )
+
+
+def second_rollout(inventory: model.Inventory, switch: switching.Switch) -> tuple[switching.MinorChange, ...]:
+    """Return the changes that have to wait for a first rollout, if there are any.
+
+    When an upgrade continues, the clients wait even if all API servers have the new version: a run begins by
+    reverting an interrupted wave, which gives that machine its older API server back.
+    """
+    if len(switch.phases) != 1:
+        return switch.phases[-1] if switch.phases else ()
+    upgrades_clients = all(
+        change.component != "kube-apiserver" and change.minors[0] < change.minors[1]
+        for change in switch.phases[0]
+    )
+    is_continued = upgrades_clients and upstream.uses_upstream(inventory, "kube-apiserver")
+    return switch.phases[0] if is_continued else ()
 
 
 @contextlib.contextmanager

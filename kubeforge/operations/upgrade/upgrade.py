@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import msgspec
@@ -155,11 +155,12 @@ def save_backup(
     step: rollout.Progress,
     now: datetime.datetime,
     upgrade: Upgrade | None = None,
+    keep: Collection[Path] = (),
 ) -> Path:
     """Save a backup in the state directory, and return its path.
 
     Of the older backups, only the one from this upgrade's first attempt is kept, because a retry backs up
-    a cluster that is already partly upgraded.
+    a cluster that is already partly upgraded. So are those in `keep`.
     """
     directory = states.make_dir(state.backups_dir)
     suffix = f"-to-{upgrade.to}.db" if upgrade else ".db"
@@ -171,6 +172,6 @@ def save_backup(
         first_backup = min(
             (file for file in backups if is_unfinished or file.name.endswith(suffix)), default=newest_backup
         )
-    for old in backups - {first_backup, newest_backup}:
+    for old in backups - {first_backup, newest_backup, *keep}:
         old.unlink()
     return newest_backup

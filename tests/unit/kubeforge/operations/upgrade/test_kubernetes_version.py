@@ -1,5 +1,8 @@
 """New clusters on upstream's binaries, and the order, refusals and rollback of a minor upgrade."""
 
+import contextlib
+import datetime
+
 import pytest
 import yaml
 
@@ -10,10 +13,13 @@ from kubeforge.inventory import upstream as selection
 from kubeforge.inventory.features import table as features
 from kubeforge.operations.upgrade import kubernetes_rollback, kubernetes_version, software, upgrade
 from kubeforge.stages.builtin_objects import manifests, scrape_targets
+from kubeforge.stages.bundle import release
+from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.converge import variables
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.software import installed, packages, stage, switching, version_skew
 from kubeforge.state import local as states
+from kubeforge.workflows import context, installation
 
 API = "kube-apiserver"
 
@@ -138,6 +144,78 @@ def test_clients_keep_their_binaries_during_the_first_rollout(inventory, tmp_pat
     assert units[API]["program"] == f"/new/{API}"
     assert units["kubelet"]["program"] == binary("kubelet", "1.33.4").split()[1]
     assert stage.read(state) == wanted
+
+
+@pytest.mark.parametrize(
+    ("clients", "servers", "target", "expected"),
+    [
+        ("1.33.4", "1.33.4", "1.34.3", [("1.34.3", "1.33.4"), ("1.34.3", "1.34.3")]),
+        # The last API server may return to 1.33, because a run first reverts an interrupted wave.
+        ("1.33.4", "1.34.3", "1.34.3", [("1.34.3", "1.33.4"), ("1.34.3", "1.34.3")]),
+        ("1.34.3", "1.34.3", "1.33.4", [("1.34.3", "1.33.4"), ("1.33.4", "1.33.4")]),
+        ("1.33.4", "1.34.3", "1.33.4", [("1.33.4", "1.33.4")]),
+        ("1.34.1", "1.34.1", "1.34.3", [("1.34.3", "1.34.3")]),
+    ],
+    ids=["upgrade", "continued upgrade", "downgrade", "abandoned upgrade", "patch release"],
+)
+def test_versions_of_each_rollout(inventory, tmp_path, monkeypatch, clients, servers, target, expected):
+    cluster, state = inventory(target), states.ClusterState(tmp_path / "state")
+    programs = running(cluster, clients, servers)
+    wanted = {
+        machine: {name: packages.installed_package(name, target, "/new") for name in names}
+        for machine, names in programs.items()
+    }
+    stage.write(state, wanted)
+    rollouts = []
+
+    def roll_out(*arguments):
+        current = stage.read(state)["cp1"]
+        rollouts.append((current[API].version, current["kubelet"].version))
+        return converge.Result(changed={"cp1": 1})
+
+    monkeypatch.setattr(installation, "_roll_out_roles", roll_out)
+    outcome = context.Outcome(
+        inventory=cluster,
+        facts={name: facts.Facts(programs=programs[name]) for name in programs},
+        software=software.Changes(switch=plan(cluster, programs)),
+    )
+    installation._roll_out_in_phases(context.Context(state=state, reporter=None, now=None), outcome)
+    assert rollouts == expected
+
+
+def test_rollback_keeps_the_backups_from_before_the_upgrades(inventory, tmp_path, monkeypatch):
+    state, days = states.ClusterState(tmp_path / "state"), iter(range(2, 9))
+    monkeypatch.setattr(upgrade.datastore, "save", lambda inventory, state, file, step: file.touch())
+    (states.make_dir(state.backups_dir) / "before-upgrade-20260101-000000-to-0.5.0.db").touch()
+
+    def kept_days(target, clients, servers):
+        cluster, now = inventory(target), datetime.datetime(2026, 1, next(days), tzinfo=datetime.UTC)
+        machine_facts = {
+            name: facts.Facts(programs=programs)
+            for name, programs in running(cluster, clients, servers).items()
+        }
+        kubernetes_version.save_backup(cluster, state, machine_facts, print, now)
+        return sorted(int(file.name.split("-")[2][-2:]) for file in state.backups_dir.iterdir())
+
+    assert kept_days("1.34.3", "1.33.4", "1.33.4") == [1, 2]
+    assert kept_days("1.34.3", "1.33.4", "1.34.3") == [1, 2, 3]
+    assert kept_days("1.33.4", "1.34.3", "1.34.3") == [1, 2, 4]
+    assert kept_days("1.35.0", "1.34.3", "1.34.3") == [1, 5]
+
+
+def test_unfinished_upgrade_of_kubeforge_is_rolled_back_first(inventory, tmp_path, monkeypatch):
+    """The machines that have not been upgraded yet do not show that this is the more recent upgrade."""
+    cluster, state = inventory("1.34.3"), states.ClusterState(tmp_path / "state")
+    programs = running(cluster, "1.34.3")
+    machine_facts = {name: facts.Facts(programs=programs[name]) for name in programs}
+    kept = "\n".join(f"kept={binary(name, '1.34.1')}" for name in programs["cp1"])
+    monkeypatch.setattr(kubernetes_rollback.ssh, "connect", lambda *arguments: contextlib.nullcontext())
+    monkeypatch.setattr(kubernetes_rollback.ssh, "run_as_root", lambda *arguments: kept)
+    releases = dict.fromkeys(programs, release.release_name())
+    monkeypatch.setattr(upgrade, "machine_releases", lambda *arguments: releases)
+    assert kubernetes_rollback.find_rollback(cluster, machine_facts, state).to == "1.34.1"
+    releases["cp1"] = "0.3.0"
+    assert kubernetes_rollback.find_rollback(cluster, machine_facts, state) is None
 
 
 def test_release_of_kubeforge_follows_the_same_rules(inventory, monkeypatch):
