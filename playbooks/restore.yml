@@ -15,7 +15,7 @@
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Check whether the revision can be raised
+    - name: Check how the revision can be raised
       kubeforge.machine.datastore:
         operation: inspect
         store: "{{ kubeforge_datastore }}"
@@ -31,10 +31,9 @@
         owner: "{{ kubeforge_data_owner }}"
         file: "{{ kubeforge_data_file }}"
         changes: "{{ kubeforge_data_changes if kubeforge_datastore == 'sqlite' else '' }}"
-        # All members raise the revision or none does, because their data must be identical.
-        revision: >-
-          {{ kubeforge_data_revision | default(0)
-             if ansible_play_hosts_all | map('extract', hostvars, ['kubeforge_restore', 'can_raise_revision']) is all else 0 }}
+        revision: "{{ kubeforge_data_revision | default(0) }}"
+        # All members raise the revision in the same way, because their data must be identical.
+        edit: "{{ ansible_play_hosts_all | map('extract', hostvars, ['kubeforge_restore', 'needs_edit']) is any }}"
         member:
           - "--name={{ etcd_name }}"
           - "--initial-advertise-peer-urls=https://{{ '[' ~ etcd_address ~ ']' if ':' in etcd_address else etcd_address }}:2380"

@@ -32,10 +32,6 @@ from kubeforge.workflows import pipeline
 
 _API_TIMEOUT_SECONDS = 15.0
 """Seconds for the API to list the nodes."""
-_STALE_CACHES_WARNING = (
-    "warning: restart the pods that watch the API, such as operators. They may keep stale caches, "
-    "because older etcd releases cannot raise the revision in a restore."
-)
 
 
 def _read_encryption_keys(file: Path | None) -> at_rest.Keys | None:
@@ -131,14 +127,11 @@ def restore(
                 )
                 for warning in adaptation.notes:
                     view.note(f"warning: {warning}")
-                revision = datastore.revision_after_restore()
                 datastore.restore_datastore(
                     cluster_inventory, state, saved_backup.backup.data, adaptation.changes, view.step
                 )
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(cluster_inventory, state, view.step)
-                if int(_list_nodes(state).resource_version) < revision:
-                    view.note(_STALE_CACHES_WARNING)
                 view.stage_started("verify")
                 verify.run(cluster_inventory, state, view.step)
             finally:

@@ -12,6 +12,7 @@ from kubeforge.stages.provision.local import network
 from kubeforge.state import encryption
 from tests.component.cloud_controller_manager import aws_world
 from tests.e2e.cluster import Cluster, copy_inventory, eventually, names, run, service, web_deployment
+from tests.e2e.restoring import restore_and_expire_watches
 
 NAME, NETWORK = "e2e-backup", "10.90.43.0/24"
 
@@ -26,10 +27,7 @@ def test_restore_recovers_deleted_objects(cluster: Cluster, namespace: str, tmp_
 
     cluster.kubectl("-n", namespace, "create", "configmap", "later")
     cluster.kubectl("-n", namespace, "delete", "service/web", "deployment/web", "--wait=false")
-    output = cluster.kubeforge("restore", str(saved), "--yes", seconds=300).stdout
-    assert "before-restore" in output
-    options = cluster.on("cp1", "ETCDCTL_API=3 etcdctl snapshot restore --help")
-    assert ("stale caches" in output) == ("--bump-revision" not in options)
+    assert "before-restore" in restore_and_expire_watches(cluster, saved)
 
     assert cluster.try_kubectl("-n", namespace, "get", "configmap", "later").returncode != 0
     cluster.kubectl("-n", namespace, "rollout", "status", "deployment/web", "--timeout=120s", seconds=130)

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.released import RELEASED, install_release
+from tests.e2e.restoring import restore_and_expire_watches
 from tests.platform_stack.platform_site import Site, prepare_site
 from tests.platform_stack.stack import WORKERS
 
@@ -66,7 +67,7 @@ def test_backup_is_restored(site: Site) -> None:
     cluster, backup = site.stack.cluster, site.stack.directory / "backup.tar"
     site.kubeforge("backup", backup)
     cluster.kubectl("create", "configmap", "later")
-    site.kubeforge("restore", backup, "--yes")
+    restore_and_expire_watches(cluster, backup)
     assert "later" not in cluster.kubectl("get", "configmaps", "-o", "name")
 
 

@@ -14,7 +14,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 class ActionModule(RemoteAction):
     """Runs a datastore operation, transferring its file through a temporary directory."""
 
-    programs = ("etcdctl", "datastore")
+    programs = ("etcdctl", "bolt", "datastore")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {
             "type": "str",
@@ -27,6 +27,7 @@ class ActionModule(RemoteAction):
         "file": {"type": "path", "default": ""},
         "changes": {"type": "path", "default": ""},
         "revision": {"type": "int", "default": 0},
+        "edit": {"type": "bool", "default": False},
         "member": {"type": "list", "elements": "str", "default": []},
     }
 

@@ -44,6 +44,11 @@ options:
       all etcd members.
     type: int
     default: 0
+  edit:
+    description: >-
+      Raise the revision by editing etcd's file, even if etcd can do it. It must be the same for all members.
+    type: bool
+    default: false
   member:
     description: The arguments of C(etcdctl snapshot restore) that describe the new member.
     type: list
@@ -72,6 +77,10 @@ size:
   returned: for save
 can_raise_revision:
   description: Whether C(prepare) supports O(revision).
+  type: bool
+  returned: for inspect
+needs_edit:
+  description: Whether this machine's etcd cannot raise the revision itself.
   type: bool
   returned: for inspect
 kept:

@@ -25,6 +25,7 @@ import time
 from contextlib import closing, suppress
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.remote.bolt import record_compaction
 from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, run_etcdutl, tls_context
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -97,11 +98,11 @@ def live_and_staged_paths(params: dict[str, Any]) -> tuple[str, str]:
 
 
 def inspect_restore_support(params: dict[str, Any]) -> dict[str, Any]:
-    """Return whether `stage_restored_data` can raise the revision on this machine."""
+    """Return how `stage_restored_data` can raise the revision on this machine."""
     is_supported = params["store"] == "sqlite" or "--bump-revision" in run_etcdutl(
         "snapshot", "restore", "--help"
     )
-    return {"changed": False, "can_raise_revision": is_supported}
+    return {"changed": False, "can_raise_revision": True, "needs_edit": not is_supported}
 
 
 def raise_sqlite_revision(file: str, revision: int) -> None:
@@ -138,10 +139,12 @@ def stage_restored_data(params: dict[str, Any]) -> dict[str, Any]:
     result = describe_etcd(file)
     directory = os.path.dirname(new_path)
     shutil.rmtree(directory, ignore_errors=True)
-    bump_args = (
-        (f"--bump-revision={max(1, revision - result['revision'])}", "--mark-compacted") if revision else ()
-    )
+    increase = max(1, revision - result["revision"]) if revision else 0
+    edits = increase and (params.get("edit") or inspect_restore_support(params)["needs_edit"])
+    bump_args = (f"--bump-revision={increase}", "--mark-compacted") if increase and not edits else ()
     run_etcdutl("snapshot", "restore", file, f"--data-dir={directory}", *bump_args, *params["member"])
+    if edits:
+        record_compaction(f"{new_path}/snap/db", result["revision"] + increase)
     for parent, _, names in os.walk(directory):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
