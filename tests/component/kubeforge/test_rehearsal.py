@@ -335,7 +335,7 @@ def adoption(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(machines, "MANIFESTS", str(tmp_path / "manifests"))
     monkeypatch.setattr(machines, "ADMIN_KUBECONFIG", str(tmp_path / "admin.conf"))
     # The inspection needs a whole kubeadm cluster.
-    assessment = mock.Mock(blockers=[], notes=[], risks=[])
+    assessment = mock.Mock(blockers=[], notes=[], risks=[], keeps_upstream=False)
     monkeypatch.setattr(adopt, "_inspect_cluster", lambda *_, **__: assessment)
     started = []
     monkeypatch.setattr(adopt.steps, "begin_adoption", lambda *_: started.append(True))

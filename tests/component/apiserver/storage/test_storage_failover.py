@@ -441,7 +441,12 @@ async def test_cache_consistency_check_accepts_a_correct_cache(etcd: Any) -> Non
         await backend.create(ROOT + "unreadable", b"\xff")
         await backend.create(ROOT + "a", json.dumps(pod("a")).encode())
         keys = [f"/registry/others/{number}" for number in range(paging.MAX_KEYS + 1)]
-        revisions = await asyncio.gather(*(backend.create(key, b"{}") for key in keys))
+        revisions = []
+        # All at once, the last writes would miss their deadline on a busy computer.
+        for start in range(0, len(keys), 50):
+            revisions += await asyncio.gather(
+                *(backend.create(key, b"{}") for key in keys[start : start + 50])
+            )
         assert await replica.revision_gate.wait_for_revision(max(revisions), 30)
         snapshot, altered = replica._snapshot(), replica._snapshot()
         await backend.delete(keys[0], revisions[0])
