@@ -1,7 +1,7 @@
 """Raises the revision in the database file of an etcd that lacks `snapshot restore --bump-revision`.
 
 etcd starts at the revision of its last compaction if that is above those of all keys, and it refuses watches
-from before. So it is enough to record such a compaction.
+that start earlier. So it is enough to record such a compaction.
 
 Source: go.etcd.io/bbolt (page.go, bucket.go, db.go), etcd mvcc/kvstore.go (restore).
 """
