@@ -1,20 +1,26 @@
 """Under steady churn on the platform suite's cluster, no service keeps growing.
 
 It takes SOAK_MINUTES, by default 120, of which the first quarter lets caches fill.
+All measurements are in usage.csv in the test's temporary directory.
 """
 
 from __future__ import annotations
 
 import collections
+import csv
 import itertools
 import os
 import time
+import traceback
 from pathlib import Path
+
+import pytest
 
 from tests.platform_stack import churn, usage
 from tests.platform_stack.platform_site import Site, prepare_site
 from tests.platform_stack.products import monitoring
 
+_SECONDS_PER_PASS = 30
 #: Stalls with at least 250 ms of CPU time.
 _BUSY_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\)"
 #: Those that a service causes itself, by idle work or by serving its metrics.
@@ -30,16 +36,28 @@ def sample(site: Site) -> dict[usage.Series, float]:
     return usage.of_units(site.servers) | tasks
 
 
-def soak(site: Site, seconds: float) -> None:
+def soak(site: Site, seconds: float, record: Path) -> None:
     started_at = time.time()
     samples: dict[usage.Series, list[float]] = collections.defaultdict(list)
+    failed_passes = []
     for number in itertools.takewhile(lambda _: time.time() < started_at + seconds, itertools.count(1)):
-        churn.run_once(site.stack.cluster, f"churn-{started_at:.0f}-{number}")
+        next_pass_at = time.time() + _SECONDS_PER_PASS
+        try:
+            churn.run_once(site.stack.cluster, f"churn-{started_at:.0f}-{number}")
+            values = sample(site)
+        except (Exception, pytest.fail.Exception):
+            # This fails the test at its end, so that hours of measurements are not lost.
+            traceback.print_exc()
+            failed_passes.append(number)
+            values = {}
         elapsed = time.time() - started_at
         print(f"pass {number} ended after {elapsed / 60:.1f} minutes", flush=True)
+        with record.open("a") as file:
+            csv.writer(file).writerows((round(elapsed), *series, value) for series, value in values.items())
         if elapsed > seconds / 4:
-            for series, value in sample(site).items():
+            for series, value in values.items():
                 samples[series].append(value)
+        time.sleep(max(0, next_pass_at - time.time()))
 
     # A unit that a timer starts is rarely running.
     most = max(map(len, samples.values()))
@@ -51,6 +69,7 @@ def soak(site: Site, seconds: float) -> None:
     print(*site.journal_lines(_BUSY_STALL, since=started_at), sep="\n")
     assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
     assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []
+    assert failed_passes == []
 
 
 def test_no_service_keeps_growing(tmp_path: Path) -> None:
@@ -59,5 +78,5 @@ def test_no_service_keeps_growing(tmp_path: Path) -> None:
         site.write_inventory()
         site.kubeforge("up")
         site.use_everything()
-        soak(site, 60 * float(os.environ.get("SOAK_MINUTES") or 120))
+        soak(site, 60 * float(os.environ.get("SOAK_MINUTES") or 120), tmp_path / "usage.csv")
         site.use_everything()
