@@ -20,7 +20,7 @@ from kubeforge.operations.rehearsal import configuration, report, runner
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.workflows import limited_runs
-from kubeforge.workflows.plan import model, stage
+from kubeforge.workflows.plan import migration, model
 
 EXIT_CHANGES = 2
 """Exit code when there is something to do."""
@@ -66,7 +66,7 @@ def plan(
     view.stage_started("plan")
     with signals.interrupt_on_signals():
         try:
-            result = stage.run(
+            result = migration.run(
                 cluster_inventory, state, datetime.datetime.now(datetime.UTC), view.step, scope=run_scope
             )
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
@@ -119,6 +119,7 @@ def plan(
     changed_count = sum(1 for machine in result.machines if machine.items)
     items = sum(len(machine.items) for machine in result.machines) + len(result.cluster)
     command = "kubeforge up" if limit is None else f"kubeforge up --limit {shlex.quote(limit)}"
+    command += " --allow-pod-restarts" if result.restarts_pods else ""
     common.print_lines(
         [
             "",

@@ -14,7 +14,7 @@ from kubeforge import errors
 from kubeforge.cli import backup, common, removal_prompt, scope
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
-from kubeforge.workflows import control_plane_replacement, limited_runs, pipeline
+from kubeforge.workflows import limited_runs, migration, pipeline
 
 
 def up(
@@ -46,6 +46,13 @@ def up(
     limit: scope.Limit = None,
     full: scope.Full = False,
     verbose: scope.Verbose = False,
+    allow_pod_restarts: Annotated[
+        bool,
+        typer.Option(
+            "--allow-pod-restarts",
+            help="Also make changes that replace running pods: a new CIDR or CNI plugin.",
+        ),
+    ] = False,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     cluster_inventory, state = common.open_cluster(inventory)
@@ -75,12 +82,13 @@ def up(
                     start_empty=start_empty,
                     scope=run_scope,
                 )
-                return control_plane_replacement.run(
+                return migration.run(
                     context,
                     cluster_inventory,
                     lambda: common.open_cluster(inventory)[0],
                     stages,
                     packages=packages,
+                    consent=migration.Consent.ANY if allow_pod_restarts else migration.Consent.STARTED,
                 )
 
         try:
@@ -134,6 +142,7 @@ def _print_summary(
     common.console.print(f"Time: {stage_times}  (total {total:.1f} s)", soft_wrap=True)
     if outcome.converge and outcome.converge.left_out:
         common.print_lines([limited_runs.remaining_work_message(outcome.converge.left_out)])
+    common.print_lines(outcome.follow_ups)
     export_command = f"export KUBECONFIG={shlex.quote(str(state.kubeconfig))}"
     common.console.print(
         f"Use it:\n\n    {export_command}\n    kubectl get nodes\n", markup=False, soft_wrap=True

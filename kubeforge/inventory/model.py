@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -69,6 +69,21 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
         return Path(str(value)).expanduser() if value else None
 
 
+MigrationPhase = Literal["add", "move", "remove"]
+
+
+class Migration(msgspec.Struct, frozen=True, kw_only=True):
+    """The step of a migration that an inventory stands for; see `kubeforge.operations.migration`.
+
+    `other` has the new values in the phase `add`, and later the old ones.
+    """
+
+    kind: str
+    phase: MigrationPhase
+    step: str
+    other: Mapping[str, str]
+
+
 class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's settings and machines.
 
@@ -89,6 +104,12 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """Warnings about invalid values that the existing cluster can run with."""
     prefers_dns_pods: bool = False
     """Whether CoreDNS runs in front of cluster-dns, unless the cluster was created without it."""
+    migration: Migration | None = None
+
+    def coexisting_values(self, kind: str) -> Mapping[str, str]:
+        """Return the values that have to work beside the settings during a migration of this kind."""
+        migration = self.migration
+        return migration.other if migration and migration.kind == kind and migration.phase != "remove" else {}
 
     def machines_in_group(self, name: str) -> tuple[Machine, ...]:
         return tuple(machine for machine in self.machines if name in machine.groups)

@@ -21,6 +21,7 @@ from kubeforge.operations import adoption_status, diagnosis, machine_status, ser
 from kubeforge.operations.backup import etcd_health, locations
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import unfinished
 from kubeforge.stages.addons import report
 from kubeforge.stages.builtin_objects import admin_client
@@ -132,7 +133,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     )
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
-    unfinished_rollout = unfinished.describe_unfinished_rollout(state)
+    unfinished_rollout = migration_record.describe(state) or unfinished.describe_unfinished_rollout(state)
     status = Status(
         inventory=connected_inventory,
         machines=statuses,

@@ -103,6 +103,11 @@ class ClusterState:
             )
 
     @property
+    def migration_file(self) -> Path:
+        """Exists while an address, a CIDR or the CNI plugin changes; see `kubeforge.operations.migration`."""
+        return self.root / "migration.json"
+
+    @property
     def pool_sizes_file(self) -> Path:
         """The autoscaled pool sizes; see `kubeforge.inventory.pool_sizes`."""
         return self.root / "pools.json"

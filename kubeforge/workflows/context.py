@@ -49,6 +49,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     `leaving` names cloud machines that are no longer in the inventory. `departing` members are removed before
     any other machine changes, and `departing_last` once new nodes can take their pods.
     `addons` has the changes to built-in objects, and `extensions` the result of the user's add-ons.
+    `follow_ups` is what the administrator has to do after a migration.
     """
 
     inventory: model.Inventory
@@ -71,6 +72,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     webhooks_removed: int = 0
     extended: bool = False
     extensions: addon_stage.Result = addon_stage.Result()
+    follow_ups: tuple[str, ...] = ()
     times: tuple[tuple[str, float], ...] = ()
 
 

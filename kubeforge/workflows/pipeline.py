@@ -14,6 +14,7 @@ import msgspec
 from kubeforge import errors
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
+from kubeforge.operations.migration import record as migration_record
 from kubeforge.workflows import installation, preparation
 from kubeforge.workflows.context import Context as Context
 from kubeforge.workflows.context import Outcome as Outcome
@@ -193,6 +194,8 @@ def run(
 
     Raises: errors.KubeforgeError from the first stage that fails, after reporting the failure.
     """
+    if not inventory.migration:
+        migration_record.require_finished(context.state)
     outcome = Outcome(inventory=inventory, packages=packages)
     for stage in stages:
         if not stage.needed(outcome):

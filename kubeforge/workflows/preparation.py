@@ -7,6 +7,7 @@ from kubeforge.inventory import example_addresses, members
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import lost_volumes, removal_plan
+from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.stages import admin_host
 from kubeforge.stages.addons import sources as addon_sources
@@ -86,7 +87,12 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         outcome.inventory, context.state, context.scope.limit
     )
     facts_by_name = preflight.run(
-        outcome.inventory, context.state.known_hosts, context.reporter.step, fingerprint, excluded_facts
+        outcome.inventory,
+        context.state.known_hosts,
+        context.reporter.step,
+        fingerprint,
+        excluded_facts,
+        lambda found: migration_kinds.require_no_changes(outcome.inventory, found, fingerprint),
     )
     for warning in checks.warnings(outcome.inventory, facts_by_name, fingerprint):
         context.reporter.note(f"warning: {warning}")

@@ -204,6 +204,9 @@ async def _evict_pod(api: rest.Client, pod: Object) -> str:
     return ""
 
 
+evict_pod = _evict_pod
+
+
 def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:
     """Return all Nodes as members, including unrecorded ones, or none if the API is unavailable."""
 

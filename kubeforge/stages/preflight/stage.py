@@ -27,11 +27,12 @@ def run(
     progress: Progress,
     fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT,
     excluded: Mapping[str, facts.Facts | None] | None = None,
+    check_first: Callable[[Mapping[str, facts.Facts]], None] = lambda facts_by_name: None,
 ) -> dict[str, facts.Facts]:
     """Check all machines and return their facts by name. `fingerprint` identifies this cluster's machines.
 
     Machines in `excluded` will not be changed, so they are not checked. Their given facts stand in if they
-    are unreachable.
+    are unreachable. `check_first` gets the other machines' facts if all of them have answered.
 
     Raises: errors.MachineError with one line for each error.
     """
@@ -45,6 +46,8 @@ def run(
         name: machine_facts for name, machine_facts in excluded.items() if machine_facts
     } | facts_by_name
     unreachable_errors = [error for error in unreachable_errors if error.machine not in facts_by_name]
+    if not unreachable_errors:
+        check_first(checked_facts)
     problems = [str(error) for error in sorted(unreachable_errors, key=lambda error: error.machine)]
     problems += checks.problems(inventory, checked_facts, fingerprint)
     if problems:

@@ -24,6 +24,7 @@ _SHARED_PATTERNS = (
     "adoption.json",
     "cluster.json",
     "members.json",
+    "migration.json",
     "pools.json",
     "verify-kubelets",
     "pki/**",

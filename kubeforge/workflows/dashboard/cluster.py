@@ -27,7 +27,7 @@ from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import alerts, pending, rows
-from kubeforge.workflows.plan import stage as plan
+from kubeforge.workflows.plan import migration as plan
 
 HEALTH_POLL_SECONDS = 5.0
 """Seconds between API health checks."""

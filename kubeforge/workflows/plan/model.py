@@ -14,6 +14,7 @@ from kubeforge.operations.upgrade.waves import describe_waves
 from kubeforge.stages.converge import events
 
 Kind = Literal[
+    "migration",
     "machine",
     "certificate",
     "package",
@@ -52,13 +53,15 @@ class MachinePlan(msgspec.Struct, frozen=True, kw_only=True):
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The whole plan. `cluster` has the cluster-wide items, and `upgrade` a pending release upgrade.
 
-    `left_out` names the machines outside `--limit` that have changes too.
+    `left_out` names the machines outside `--limit` that have changes too. `restarts_pods` says that
+    a migration does, and has not been allowed yet.
     """
 
     machines: tuple[MachinePlan, ...]
     cluster: tuple[Item, ...] = ()
     upgrade: Upgrade | None = None
     left_out: tuple[str, ...] = ()
+    restarts_pods: bool = False
 
     @property
     def describe_upgrade_waves(self) -> list[str]:

@@ -21,6 +21,7 @@ from kubeforge.inventory import model as inventories
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
+from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import kubernetes_version, software, upgrade
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.addons import sources
@@ -246,6 +247,7 @@ def _plan_machine_changes(
         progress,
         fingerprint,
         preflight.cached_facts_outside_limit(inventory, state, scope.limit),
+        lambda found: migration_kinds.require_no_changes(inventory, found, fingerprint),
     )
     if reason := lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         raise lost_datastore.lost_datastore_error(inventory, reason)

@@ -25,7 +25,7 @@ from kubeforge.stages.addons import sources
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.state.remote import stage as remote_state
-from kubeforge.workflows import control_plane_replacement, pipeline
+from kubeforge.workflows import migration, pipeline
 from kubeforge.workflows.watch import (
     autoscaler_client,
     certificate_expiry,
@@ -369,7 +369,9 @@ class Watch:
             # A failing add-on must not make a machine change count as failed.
             can_restore = action.notes is None and not action.dead
             stages = pipeline.STAGES if can_restore else pipeline.stages_up_to("remove_replaced")
-            control_plane_replacement.run(context, desired_inventory, self._load_inventory, stages)
+            outcome = migration.run(context, desired_inventory, self._load_inventory, stages)
+            for line in outcome.follow_ups:
+                self._log(line)
         except errors.KubeforgeError:
             if action.notes is not None:
                 self._roll_back_scaling(action, old_sizes, inventory, context)

@@ -1,0 +1,48 @@
+"""The kinds of migration, and which of them an inventory asks for. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.migration import interface
+from kubeforge.stages.preflight import facts, ownership
+from kubeforge.state import identity
+
+KINDS: dict[str, interface.Kind] = {}
+"""Several changes run in this order."""
+
+
+class MigrationNeeded(errors.MachineError):
+    """Stops a run that would apply `changes` all at once. `members` are the installed machines' facts."""
+
+    def __init__(self, changes: Sequence[interface.Change], members: Mapping[str, facts.Facts]) -> None:
+        super().__init__(
+            [f"the inventory changes {change}, which takes several steps" for change in changes],
+            hint="nothing was changed; see the steps with kubeforge plan, and run kubeforge up first",
+        )
+        self.changes, self.members = tuple(changes), members
+
+
+def require_no_changes(
+    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], fingerprint: identity.Fingerprint
+) -> None:
+    """Compare the inventory with the installed machines, unless it is that of a migration's step.
+
+    Raises: MigrationNeeded.
+    """
+    members = {
+        name: machine_facts
+        for name, machine_facts in facts_by_name.items()
+        if ownership.belongs_to_cluster(machine_facts, fingerprint)
+    }
+    if inventory.migration or not members:
+        return
+    changes = [
+        interface.Change(kind=kind.name, old=running, new=kind.wanted(inventory))
+        for kind in KINDS.values()
+        if (running := kind.running(inventory, members)) and running != kind.wanted(inventory)
+    ]
+    if changes:
+        raise MigrationNeeded(changes, members)

@@ -1,0 +1,175 @@
+"""Runs `up`, in several steps if an address, a CIDR or the CNI plugin changes.
+
+The preflight checks find such a change. The rest of the inventory is applied first, with the old values.
+Then comes a backup, and each step is recorded in the cluster before it starts.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
+from kubeforge.workflows import control_plane_replacement, pipeline
+
+FLAG = "--allow-pod-restarts"
+
+
+class Consent(enum.Enum):
+    """Which migrations may restart pods."""
+
+    NONE = enum.auto()
+    STARTED = enum.auto()
+    """One that was allowed and interrupted, but not its reversal."""
+    ANY = enum.auto()
+
+
+def run(
+    context: pipeline.Context,
+    inventory: model.Inventory,
+    load: Callable[[], model.Inventory],
+    stages: tuple[pipeline.Stage, ...] = pipeline.STAGES,
+    *,
+    packages: bool = False,
+    consent: Consent = Consent.NONE,
+) -> pipeline.Outcome:
+    """Run `stages`, after any migration that is unfinished or due. `load` rereads the inventory.
+
+    Raises: errors.KubeforgeError, as `pipeline.run` does.
+    """
+    follow_ups: list[str] = []
+    if unfinished := record.read(context.state):
+        steps = schedule.remaining_steps(unfinished, inventory)
+        is_allowed = consent is Consent.STARTED and steps[0].change == unfinished.changes[0]
+        _check_options(steps, context, stages, Consent.ANY if is_allowed else consent)
+        follow_ups += _run_steps(context, inventory, steps)
+    try:
+        outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+    except kinds.MigrationNeeded as needed:
+        steps = schedule.all_steps(needed.changes, inventory)
+        require_possible(needed, inventory, context.state)
+        _check_options(steps, context, stages, consent)
+        inventory = _prepare(context, inventory, load, needed.changes)
+        follow_ups += _run_steps(context, inventory, steps)
+        outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+    return msgspec.structs.replace(outcome, follow_ups=tuple(follow_ups))
+
+
+def require_possible(
+    needed: kinds.MigrationNeeded, inventory: model.Inventory, state: states.ClusterState
+) -> None:
+    """Raise errors.MachineError if one of the changes cannot start."""
+    if problems := [
+        problem
+        for change in needed.changes
+        for problem in kinds.KINDS[change.kind].problems(change, inventory, state, needed.members)
+    ]:
+        raise errors.MachineError(
+            problems, hint="nothing was changed; correct that, or put the old values back"
+        )
+
+
+def _check_options(
+    steps: Sequence[schedule.ScheduledStep],
+    context: pipeline.Context,
+    stages: tuple[pipeline.Stage, ...],
+    consent: Consent,
+) -> None:
+    disruptive = dict.fromkeys(str(scheduled.change) for scheduled in steps if scheduled.step.restarts_pods)
+    if disruptive and consent is not Consent.ANY:
+        raise errors.MachineError(
+            [f"changing {change} restarts pods" for change in disruptive],
+            hint=f"nothing was changed; see the steps with kubeforge plan, and run kubeforge up {FLAG}, "
+            "or put the old values back",
+        )
+    if context.scope.limit is not None or all(stage.name != "verify" for stage in stages):
+        raise errors.UsageError(
+            f"changing {steps[0].change} takes several rollouts to all machines",
+            hint="nothing was changed; run kubeforge up without --limit and --until",
+        )
+
+
+def _prepare(
+    context: pipeline.Context,
+    inventory: model.Inventory,
+    load: Callable[[], model.Inventory],
+    changes: Sequence[interface.Change],
+) -> model.Inventory:
+    """Bring the cluster up to date with everything else, and back it up. Return the reread inventory."""
+    reporter, state = context.reporter, context.state
+    for change in changes:
+        reporter.note(f"Changing {change}, after the rest of the inventory")
+        for risk in kinds.KINDS[change.kind].risks(change, inventory, state):
+            reporter.note(f"warning: {risk}")
+    outcome = control_plane_replacement.run(
+        context,
+        schedule.with_old_values(inventory, changes),
+        lambda: schedule.with_old_values(load(), changes),
+        pipeline.stages_up_to("remove_replaced"),
+    )
+    directory = states.make_dir(state.backups_dir)
+    backup = directory / f"before-migration-{context.now:%Y%m%d-%H%M%S}.db"
+    datastore.save(outcome.inventory, state, backup, reporter.step)
+    # The one before is kept, because this migration may be the way back from it.
+    for old_backup in sorted(directory.glob("before-migration-*.db"))[:-2]:
+        old_backup.unlink()
+    reporter.note(f"Backup from before the change: {backup}")
+    # Replacing a cloud's control plane changes its machines.
+    return load() if inventory.cloud_provider not in ("", "metal") else inventory
+
+
+def _run_steps(
+    context: pipeline.Context, wanted: model.Inventory, steps: Sequence[schedule.ScheduledStep]
+) -> list[str]:
+    """Run the steps, and return what the administrator has to do afterwards."""
+
+    def save(progress: record.Record | None) -> None:
+        record.write(context.state, progress)
+        if context.held:
+            context.held.publish(wanted.settings.name, new=False)
+
+    for scheduled in steps:
+        context.reporter.note(str(scheduled))
+        save(scheduled.record)
+        _run_step(context, scheduled.inventory(wanted), scheduled)
+    save(None)
+    changes = {scheduled.change.kind: scheduled.change for scheduled in steps}
+    return [line for kind, change in changes.items() for line in kinds.KINDS[kind].follow_ups(change, wanted)]
+
+
+def _run_step(
+    context: pipeline.Context, inventory: model.Inventory, scheduled: schedule.ScheduledStep
+) -> None:
+    step = scheduled.step
+
+    def roll_out(variant: model.Inventory) -> None:
+        pipeline.run(context, variant, pipeline.stages_up_to("builtin_objects"))
+
+    def act(name: str, action: interface.Action) -> None:
+        def run_stage(_: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
+            action(
+                interface.Run(
+                    change=scheduled.change,
+                    inventory=provisioning.with_connections(inventory, context.state),
+                    state=context.state,
+                    reporter=context.reporter,
+                    roll_out=roll_out,
+                )
+            )
+            return outcome
+
+        pipeline.run(context, inventory, (pipeline.Stage(name, run_stage, lambda _: ""),))
+
+    if step.before:
+        act(step.name, step.before)
+    if step.until:
+        pipeline.run(context, inventory, pipeline.stages_up_to(step.until))
+    if step.after:
+        act(step.name, step.after)
