@@ -66,16 +66,18 @@ async def replace_pods(
     progress: drain.Progress,
     *,
     is_stranded: Selector = lambda pod: False,
+    spares_stranded: bool = False,
     stall_seconds: float = STALL_SECONDS,
 ) -> None:
     """Evict the running pods that `is_outdated` selects, and wait until their workloads have recovered.
 
     Static pods cannot be evicted, and are left alone. `is_stranded` selects replacements that cannot start
-    yet, such as those whose volume is on a cordoned node. They are not waited for.
+    yet, such as those whose volume is on a cordoned node. They are not waited for. With
+    `spares_stranded`, their workloads keep their other pods.
 
     Raises: errors.VerifyError if nothing has changed for `stall_seconds`.
     """
-    replacement = _Replacement(api, is_outdated, is_stranded)
+    replacement = _Replacement(api, is_outdated, is_stranded, spares_stranded)
     timeout = ProgressTimeout(stall_seconds)
     fewest_left: int | None = None
     while True:
@@ -113,7 +115,10 @@ class _Loss:
 
 
 class _Replacement:
-    def __init__(self, api: rest.Client, is_outdated: Selector, is_stranded: Selector) -> None:
+    def __init__(
+        self, api: rest.Client, is_outdated: Selector, is_stranded: Selector, spares_stranded: bool
+    ) -> None:
+        self._spares_stranded = spares_stranded
         self._api, self._is_outdated, self._is_stranded = api, is_outdated, is_stranded
         self._losses: dict[str, _Loss] = {}
 
@@ -128,6 +133,8 @@ class _Replacement:
         left, reasons = 0, []
         for name, pods in sorted(workloads.items()):
             outdated = [pod for pod in pods if is_running(pod) and self._is_outdated(pod)]
+            if self._spares_stranded and any(map(self._is_stranded, pods)):
+                outdated = list(filter(meta.is_deleting, outdated))
             left += len(outdated)
             if reason := self._reason_to_wait(name, pods, outdated) or await self._evict(
                 name, pods, outdated

@@ -79,6 +79,9 @@ def _call_api(requests: Callable[[], Coroutine[Any, Any, _Result]], hint: str = 
     return _retry_during_outage(attempt)
 
 
+call_api = _call_api
+
+
 def _retry_during_outage(attempt: Callable[[], _Result]) -> _Result:
     """Repeat `attempt` while it fails because the API is unavailable or overloaded.
 

@@ -1,0 +1,286 @@
+"""Changes one node after another: cordons it, moves its pods away, changes it and uncordons it.
+
+The node that is being changed has an annotation, so any admin host can continue with it. Upgrades use
+another one, because every rollout uncordons their nodes, and a change may include a rollout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta
+from control_plane.api.meta import Object
+from control_plane.api.resources import NODES, PODS
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.images import cri
+from kubeforge.operations.migration import interface, pod_restarts
+from kubeforge.operations.upgrade import draining
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.builtin_objects import admin_client, drain
+from kubeforge.state import local as states
+from kubeforge.waiting import ProgressTimeout
+
+ANNOTATION = "kubeforge.io/migrating"
+"""Its value says what to do with the cordon at the end."""
+_UNCORDON, _KEEP_CORDON = "uncordon", "keep-cordon"
+READY_SECONDS = 300.0
+SCHEDULING_SECONDS = 15.0
+"""How long pending pods get to be scheduled after a node was uncordoned."""
+_AGAIN = "run kubeforge up again, which continues with that node"
+_STOP_SANDBOXES = """
+import asyncio, sys
+from control_plane.node.kubelet.cri.client import RuntimeClient
+
+async def main(endpoint, *uids):
+    client = RuntimeClient(endpoint)
+    try:
+        for uid in uids:
+            for sandbox in await client.list_pod_sandboxes({"io.kubernetes.pod.uid": uid}):
+                await client.stop_pod_sandbox(sandbox.id)
+    finally:
+        await client.close()
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+_Result = TypeVar("_Result")
+
+
+class NodeChange(msgspec.Struct, frozen=True, kw_only=True):
+    """What happens to each node.
+
+    `is_due` selects the Nodes that have not been changed, and `is_outdated` the pods that have to be
+    replaced. `apply` gets a node's name, and must be safe to repeat.
+
+    If `old_pods_keep_working` after `apply`, a workload that cannot move, for example because of a local
+    volume, keeps its other pods on the node, and they are replaced after it was uncordoned. Otherwise they
+    are all evicted first, as far as their PodDisruptionBudget allows. DaemonSet pods and static pods are
+    always replaced after `apply`.
+    """
+
+    is_due: Callable[[Object], bool]
+    is_outdated: pod_restarts.Selector
+    apply: Callable[[str], None]
+    old_pods_keep_working: bool = False
+
+
+def call(
+    state: states.ClusterState, requests: Callable[[rest.Client], Awaitable[_Result]], hint: str = ""
+) -> _Result:
+    """Send `requests`, which must be safe to repeat, and retry while the API is unavailable.
+
+    Raises: errors.VerifyError.
+    """
+
+    async def send() -> _Result:
+        async with admin_client.client(state) as api:
+            return await requests(api)
+
+    return draining.call_api(send, hint)
+
+
+def problems(nodes: Iterable[Object]) -> list[str]:
+    """Return an error if nodes are down, because their pods could not be replaced."""
+    if names := [meta.name_of(node) for node in nodes if not meta.is_condition_true(node, "Ready")]:
+        return [f"these nodes are not ready: {pod_restarts.list_names(names)}; repair or remove them"]
+    return []
+
+
+def risks(nodes: Iterable[Object]) -> list[str]:
+    if names := [meta.name_of(node) for node in nodes if _is_cordoned_by_user(node)]:
+        return [
+            "these nodes stay cordoned, so replaced pods that can only run there will not start: "
+            f"{pod_restarts.list_names(names)}"
+        ]
+    return []
+
+
+def change_nodes(run: interface.Run, change: NodeChange) -> None:
+    """Change the nodes that are due, starting with one that an interrupted run has left.
+
+    Raises: errors.KubeforgeError. The current node stays cordoned.
+    """
+    finished: set[str] = set()
+    while True:
+        nodes = [
+            node
+            for node in call(run.state, lambda api: api.list(NODES)).items
+            if (_is_marked(node) or change.is_due(node)) and meta.name_of(node) not in finished
+        ]
+        if not nodes:
+            return
+        name = meta.name_of(min(nodes, key=lambda node: (not _is_marked(node), meta.name_of(node))))
+        _NodeRun(run, change, name).finish()
+        finished.add(name)
+
+
+def restart_static_pods(
+    inventory: model.Inventory, state: states.ClusterState, node_name: str, pods: Sequence[Object]
+) -> None:
+    """Stop the sandboxes of static pods, so that the kubelet creates new ones. They cannot be evicted.
+
+    Raises: ssh.Unreachable.
+    """
+    if not pods:
+        return
+    uids = sorted({meta.annotations_of(pod)["kubernetes.io/config.mirror"] for pod in pods})
+    endpoint = inventory.settings.container_runtime.endpoint
+    machine = machine_of(inventory, node_name)
+    with ssh.connect(machine, state.known_hosts) as client:
+        ssh.run_as_root(
+            client, machine, shlex.join([cri.PYTHON, "-I", "-c", _STOP_SANDBOXES, endpoint, *uids])
+        )
+
+
+def machine_of(inventory: model.Inventory, node_name: str) -> model.Machine:
+    """Raises: errors.VerifyError if the inventory has no machine for the Node."""
+    for machine in inventory.machines:
+        if machine.name == node_name:
+            return machine
+    raise errors.VerifyError(
+        f"the node {node_name} is not in the inventory, so it cannot be changed",
+        hint="add it to the inventory or remove it from the cluster, and run kubeforge up again",
+    )
+
+
+def _is_marked(node: Object) -> bool:
+    return ANNOTATION in meta.annotations_of(node)
+
+
+def _is_cordoned_by_user(node: Object) -> bool:
+    annotations = meta.annotations_of(node)
+    is_ours = annotations.get(ANNOTATION) == _UNCORDON or draining.DRAINED_ANNOTATION in annotations
+    return bool(node["spec"].get("unschedulable")) and not is_ours
+
+
+def _is_unschedulable(pod: Object) -> bool:
+    return (meta.get_condition(pod, "PodScheduled") or {}).get("status") == "False"
+
+
+class _NodeRun:
+    def __init__(self, run: interface.Run, change: NodeChange, name: str) -> None:
+        self._run, self._change, self._name = run, change, name
+
+    def finish(self) -> None:
+        state, change = self._run.state, self._change
+        if change.is_due(call(state, self._cordon)):
+            call(state, self._move_pods_away)
+        static_pods = call(state, self._list_static_pods)
+        self._report("changing the node")
+        change.apply(self._name)
+        call(state, self._wait_until_ready)
+        # The garbage collector deletes the mirror pods of a Node that `apply` has recreated.
+        static_pods += call(state, self._list_static_pods)
+        restart_static_pods(self._run.inventory, state, self._name, static_pods)
+        call(state, self._return_to_service)
+
+    def _report(self, message: str) -> None:
+        self._run.reporter.step(self._name, message)
+
+    def _is_outdated_here(self, pod: Object) -> bool:
+        return pod["spec"].get("nodeName") == self._name and self._change.is_outdated(pod)
+
+    async def _cordon(self, api: rest.Client) -> Object:
+        node = await api.get(NODES, self._name)
+        if not _is_marked(node):
+            node = await self._wait_until_ready(api)
+        self._report("cordoning")
+        ending = _KEEP_CORDON if _is_cordoned_by_user(node) else _UNCORDON
+        annotations = {ANNOTATION: ending, draining.DRAINED_ANNOTATION: None}
+        return await api.patch(
+            NODES, self._name, {"metadata": {"annotations": annotations}, "spec": {"unschedulable": True}}
+        )
+
+    async def _move_pods_away(self, api: rest.Client) -> None:
+        has_other_node = any(
+            meta.name_of(node) != self._name
+            and meta.is_condition_true(node, "Ready")
+            and not node["spec"].get("unschedulable")
+            for node in (await api.list(NODES)).items
+        )
+        if self._change.old_pods_keep_working and not has_other_node:
+            return
+        # A pod that tolerates the cordon comes back, and must not be evicted over and over.
+        uids = {meta.uid_of(pod) for pod in await self._list_pods(api) if drain.needs_eviction(pod)}
+        await self._replace(
+            api,
+            lambda pod: meta.uid_of(pod) in uids and self._is_outdated_here(pod),
+            spares_stranded=self._change.old_pods_keep_working,
+        )
+
+    async def _return_to_service(self, api: rest.Client) -> None:
+        ending = meta.annotations_of(await api.get(NODES, self._name)).get(ANNOTATION)
+        pending = [pod for pod in await self._list_pods(api, "") if _is_unschedulable(pod)]
+        if ending == _UNCORDON:
+            self._report("uncordoning")
+            await api.patch(NODES, self._name, {"spec": {"unschedulable": None}})
+            await self._wait_for_pods(api, set(map(meta.uid_of, pending)))
+        await self._replace(api, self._is_outdated_here)
+        await api.patch(NODES, self._name, {"metadata": {"annotations": {ANNOTATION: None}}})
+
+    async def _replace(
+        self, api: rest.Client, is_outdated: pod_restarts.Selector, *, spares_stranded: bool = False
+    ) -> None:
+        await pod_restarts.replace_pods(
+            api,
+            is_outdated,
+            lambda _, message: self._report(message),
+            is_stranded=_is_unschedulable,
+            spares_stranded=spares_stranded,
+        )
+
+    async def _list_pods(self, api: rest.Client, node_name: str | None = None) -> list[Object]:
+        selector = f"spec.nodeName={self._name if node_name is None else node_name}"
+        return (await api.list(PODS, field_selector=selector)).items
+
+    async def _list_static_pods(self, api: rest.Client) -> list[Object]:
+        pods = filter(pod_restarts.is_static, await self._list_pods(api))
+        return [pod for pod in pods if pod_restarts.is_running(pod) and self._is_outdated_here(pod)]
+
+    async def _wait_until_ready(self, api: rest.Client) -> Object:
+        timeout = ProgressTimeout(READY_SECONDS)
+        while True:
+            try:
+                if meta.is_condition_true(node := await api.get(NODES, self._name), "Ready"):
+                    return node
+            except api_errors.StatusError as error:
+                if error.code != 404:
+                    raise
+            if timeout.is_expired:
+                raise errors.VerifyError(
+                    f"the node {self._name} was not ready within {READY_SECONDS:.0f} s",
+                    hint=f"see kubeforge status; repair it and {_AGAIN}",
+                )
+            self._report("waiting for the node to be ready")
+            await asyncio.sleep(timeout.poll_interval)
+
+    async def _wait_for_pods(self, api: rest.Client, uids: Collection[str]) -> None:
+        """Wait for the pending pods that needed this node, so that the next node takes no second replica."""
+        timeout = ProgressTimeout(pod_restarts.STALL_SECONDS)
+        scheduling_deadline = time.monotonic() + SCHEDULING_SECONDS
+        while uids:
+            unscheduled = await self._list_pods(api, "") if time.monotonic() < scheduling_deadline else []
+            names = [
+                meta.key_of(pod)
+                for pod in (*unscheduled, *filter(pod_restarts.is_running, await self._list_pods(api)))
+                if meta.uid_of(pod) in uids and not meta.is_condition_true(pod, "Ready")
+            ]
+            if not names:
+                return
+            timeout.observe_state(len(names))
+            if timeout.is_expired:
+                raise errors.VerifyError(
+                    f"these pods did not become ready on {self._name}: {pod_restarts.list_names(names)}",
+                    hint=f"repair them and {_AGAIN}",
+                )
+            self._report(f"waiting for {pod_restarts.list_names(names)}")
+            await asyncio.sleep(max(drain.POLL, timeout.poll_interval))
