@@ -34,6 +34,7 @@ nav:
       - operate.md
       - guarantees.md
       - upgrade.md
+      - migrations.md
       - software.md
       - upstream.md
       - backup.md

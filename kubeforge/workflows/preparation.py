@@ -92,7 +92,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         context.reporter.step,
         fingerprint,
         excluded_facts,
-        lambda found: migration_kinds.require_no_changes(outcome.inventory, found, fingerprint),
+        lambda found: migration_kinds.require_no_changes(outcome.inventory, found, context.state),
     )
     for warning in checks.warnings(outcome.inventory, facts_by_name, fingerprint):
         context.reporter.note(f"warning: {warning}")

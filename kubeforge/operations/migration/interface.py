@@ -95,6 +95,10 @@ class Kind(abc.ABC):
     def steps(self, change: Change, inventory: model.Inventory) -> Sequence[Step]:
         """Return the steps, in the order of their phases. The last one has the phase `remove`."""
 
+    def takes_steps(self, change: Change, inventory: model.Inventory, state: states.ClusterState) -> bool:
+        """Return False if an ordinary rollout is the better way to make this change."""
+        return True
+
     def problems(
         self,
         change: Change,

@@ -1,4 +1,4 @@
-"""The kinds of migration, and which of them an inventory asks for. No I/O."""
+"""The kinds of migration, and which of them an inventory asks for."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.migration import interface
 from kubeforge.stages.preflight import facts, ownership
 from kubeforge.state import identity
+from kubeforge.state import local as states
 
 KINDS: dict[str, interface.Kind] = {}
 """Several changes run in this order."""
@@ -26,23 +27,24 @@ class MigrationNeeded(errors.MachineError):
 
 
 def require_no_changes(
-    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], fingerprint: identity.Fingerprint
+    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], state: states.ClusterState
 ) -> None:
     """Compare the inventory with the installed machines, unless it is that of a migration's step.
 
     Raises: MigrationNeeded.
     """
+    fingerprint = identity.cluster_fingerprint(state)
     members = {
         name: machine_facts
         for name, machine_facts in facts_by_name.items()
         if ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
-    if inventory.migration or not members:
+    if inventory.migration or not members or state.adoption_file.exists():
         return
     changes = [
         interface.Change(kind=kind.name, old=running, new=kind.wanted(inventory))
         for kind in KINDS.values()
         if (running := kind.running(inventory, members)) and running != kind.wanted(inventory)
     ]
-    if changes:
+    if changes := [change for change in changes if KINDS[change.kind].takes_steps(change, inventory, state)]:
         raise MigrationNeeded(changes, members)

@@ -247,7 +247,7 @@ def _plan_machine_changes(
         progress,
         fingerprint,
         preflight.cached_facts_outside_limit(inventory, state, scope.limit),
-        lambda found: migration_kinds.require_no_changes(inventory, found, fingerprint),
+        lambda found: migration_kinds.require_no_changes(inventory, found, state),
     )
     if reason := lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         raise lost_datastore.lost_datastore_error(inventory, reason)
