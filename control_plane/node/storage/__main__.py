@@ -18,7 +18,15 @@ from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
 from control_plane.lib.grpc.server import Server
-from control_plane.node.storage import capacity, copies, directories, driver, provisioner, snapshotter
+from control_plane.node.storage import (
+    capacity,
+    copies,
+    directories,
+    driver,
+    provisioner,
+    registration_retry,
+    snapshotter,
+)
 
 FLAG_SET = FlagSet(
     "node-storage",
@@ -118,7 +126,8 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             checks={"registration": lambda: plugin.registration_error}, name="node-storage", flags=values
         )
         await health.start(host, int(port), None)
-        await server.start(os.path.join(registry, f"{node_storage.DRIVER}-reg.sock"))
+        socket_path = os.path.join(registry, f"{node_storage.DRIVER}-reg.sock")
+        await server.start(socket_path)
         app.notify("READY=1")
         try:
             await app.run_until_stopped(
@@ -128,6 +137,10 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 ("volumes", volume_provisioner.run),
                 ("capacity", publish_capacities),
                 ("snapshots", take_snapshots),
+                (
+                    "registration",
+                    lambda: registration_retry.run(socket_path, lambda: plugin.registration_error, clock),
+                ),
             )
         finally:
             await server.stop()
