@@ -172,7 +172,7 @@ test-convergence-sample: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 	$(CLUSTER_TESTS) tests/convergence -m tier2
 
 test-convergence: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## every change of the inventory gives the same cluster as a fresh install; needs Go 1.26
-	$(CLUSTER_TESTS) -rP tests/convergence
+	$(CLUSTER_TESTS) -rP tests/convergence tests/migration
 
 test-platform: $(STAMP) $(APT_STAMP) $(CLIENTS)  ## Calico, Prometheus, operators and GitOps through an upgrade and a restore; PLATFORM_SOURCES=DIRECTORY
 	$(CLUSTER_TESTS) --capture=no tests/platform_stack/test_platform.py

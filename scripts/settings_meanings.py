@@ -155,6 +155,10 @@ SECTIONS = (
             ),
             "node_cidr_mask_size": "The prefix length of each node's range in the pod network.",
             "node_cidr_mask_size_ipv6": "The prefix length of each node's range in the IPv6 pod network.",
+            "extra_service_cidrs": (
+                "Further ranges for Services, which you can add to a running cluster; see "
+                "[The Service CIDR](migrations.md#the-service-cidr)."
+            ),
             "service_cidr": (
                 "The Service network, from `/12` to `/27`. The API gets the first address and cluster "
                 "DNS the tenth. For dual-stack, use the same order as in `pod_cidr`: "

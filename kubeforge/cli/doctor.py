@@ -9,11 +9,13 @@ from rich import table
 from kubeforge import errors
 from kubeforge.cli import common, output
 from kubeforge.inventory import load, model
+from kubeforge.operations.migration import kinds, record, schedule
 from kubeforge.stages.preflight import checks, facts, stage
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
 from kubeforge.state import identity
 from kubeforge.state import local as states
+from kubeforge.workflows import migration
 
 
 def doctor(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:
@@ -44,6 +46,7 @@ def _run_preflight_checks(
 
     Raises: errors.MachineError.
     """
+    record.require_finished(state)
     provider = provisioning.provider(cluster_inventory, state)
     if provider is not None:
         running_names = {machine.name for machine in provider.describe() if machine.running}
@@ -58,9 +61,21 @@ def _run_preflight_checks(
                 hint="kubeforge up creates and starts it",
             )
         cluster_inventory = provisioning.with_connections(cluster_inventory, state)
-    return stage.run(
-        cluster_inventory, state.known_hosts, lambda machine, text: None, identity.cluster_fingerprint(state)
-    )
+
+    def check(inventory: model.Inventory) -> dict[str, facts.Facts]:
+        return stage.run(
+            inventory,
+            state.known_hosts,
+            lambda machine, text: None,
+            identity.cluster_fingerprint(state),
+            check_first=lambda found: kinds.require_no_changes(inventory, found, state),
+        )
+
+    try:
+        return check(cluster_inventory)
+    except kinds.MigrationNeeded as needed:
+        migration.require_possible(needed, cluster_inventory, state)
+        return check(schedule.with_old_values(cluster_inventory, needed.changes))
 
 
 def _build_report(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import ipaddress
+import re
+from collections.abc import Mapping
 from typing import Annotated
 
 import msgspec
@@ -25,3 +28,28 @@ class ApiSettings(msgspec.Struct, frozen=True, kw_only=True):
     vip: families.Address | None = None
     vip_interface: str = ""
     extra_sans: tuple[str, ...] = ()
+
+
+MIGRATION = "api"
+"""The kind of migration that changes the address; see `kubeforge.operations.migration.api_address`."""
+URL = "the API's address"
+
+
+def to_values(url: str, vip: str, interface: str) -> dict[str, str]:
+    """Return an address as a migration records it."""
+    return {URL: url, "api.vip": vip, "api.vip_interface": interface if vip else ""}
+
+
+def from_values(values: Mapping[str, str]) -> ApiSettings:
+    host, _, port = values[URL].removeprefix("https://").rpartition(":")
+    return ApiSettings(
+        host=host.strip("[]"),
+        port=int(port),
+        vip=ipaddress.ip_address(values["api.vip"]) if values["api.vip"] else None,
+        vip_interface=values["api.vip_interface"],
+    )
+
+
+def is_url(text: str) -> bool:
+    """Return whether a kubeconfig's server has the form that KubeForge writes."""
+    return re.fullmatch(r"https://(\[[0-9a-fA-F:.]+\]|[\w.-]+):[0-9]{1,5}", text, re.ASCII) is not None

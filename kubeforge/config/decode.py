@@ -106,6 +106,8 @@ def _convert_to_type(value: Any, target_type: Any) -> Any:
         return _decode_ip_types(target_type, value)
     if target_type is families.Networks:
         return families.parse(value)
+    if target_type == tuple[families.Networks, ...]:
+        return tuple(map(families.parse, msgspec.convert(value, list[Any])))
     return msgspec.convert(value, target_type, dec_hook=_decode_ip_types)
 
 

@@ -63,6 +63,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     node_cidr_mask_size: Annotated[int, msgspec.Meta(ge=16, le=28)] = 24
     node_cidr_mask_size_ipv6: Annotated[int, msgspec.Meta(ge=48, le=124)] = 64
     service_cidr: families.Networks = families.parse("10.96.0.0/12")
+    extra_service_cidrs: tuple[families.Networks, ...] = ()
     cluster_domain: Annotated[
         str, msgspec.Meta(pattern=DNS_SUBDOMAIN, description="a lowercase domain like cluster.local")
     ] = "cluster.local"

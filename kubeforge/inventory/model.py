@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from kubeforge.config import dns, families, kubelets, providers, schema
+from kubeforge.config import api_endpoint, dns, families, kubelets, providers, schema
 
 GROUPS = ("etcd", "control_plane", "workers", "load_balancer")
 CONTROL_PLANE_TAINT = {"key": "node-role.kubernetes.io/control-plane", "value": "", "effect": "NoSchedule"}
@@ -105,6 +105,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     prefers_dns_pods: bool = False
     """Whether CoreDNS runs in front of cluster-dns, unless the cluster was created without it."""
     migration: Migration | None = None
+    is_api_moving: bool = False
+    """Whether `settings.api` comes from a migration, and so need not fit the machines."""
 
     def coexisting_values(self, kind: str) -> Mapping[str, str]:
         """Return the values that have to work beside the settings during a migration of this kind."""
@@ -140,7 +142,26 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         dedicated_machines = self.machines_in_group("load_balancer")
         if dedicated_machines:
             return dedicated_machines
-        return self.control_plane if len(self.control_plane) > 1 and self.settings.api.vip else ()
+        is_shared = len(self.control_plane) > 1 or self.is_api_moving
+        return self.control_plane if is_shared and self.has_virtual_ip else ()
+
+    @property
+    def api_endpoints(self) -> tuple[api_endpoint.ApiSettings, ...]:
+        """The API's address, and during a migration also the other one."""
+        other = self.coexisting_values(api_endpoint.MIGRATION)
+        return (self.settings.api, *([api_endpoint.from_values(other)] if other else []))
+
+    @property
+    def has_virtual_ip(self) -> bool:
+        return any(api.vip for api in self.api_endpoints)
+
+    @property
+    def service_cidrs(self) -> tuple[families.Networks, ...]:
+        """All ranges in which Services may have addresses. The first is `service_cidr`."""
+        other = self.coexisting_values("service_cidr").get("service_cidr")
+        settings = self.settings
+        ranges = (settings.service_cidr, *([families.parse(other)] if other else []))
+        return tuple(dict.fromkeys((*ranges, *settings.extra_service_cidrs)))
 
     @property
     def cluster(self) -> tuple[Machine, ...]:

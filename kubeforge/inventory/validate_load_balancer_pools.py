@@ -94,7 +94,11 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
 
 def _address_range_conflicts(inventory: model.Inventory, address_range: AddressRange) -> Iterator[str]:
     settings = inventory.settings
-    for name, networks in (("pod_cidr", settings.pod_cidr), ("service_cidr", settings.service_cidr)):
+    for name, networks in (
+        ("pod_cidr", settings.pod_cidr),
+        ("service_cidr", settings.service_cidr),
+        *(("extra_service_cidrs", cidr) for cidr in settings.extra_service_cidrs),
+    ):
         for reserved_network in networks.all_networks:
             if address_range.overlaps(metal.to_address_range(reserved_network)):
                 yield (

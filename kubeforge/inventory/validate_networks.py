@@ -26,6 +26,31 @@ def validate_network_settings(inventory: model.Inventory) -> Problems:
     yield from _validate_dual_stack(inventory.settings)
     yield from _validate_machine_addresses(inventory)
     yield from _validate_pod_cidr_capacity(inventory)
+    yield from _validate_extra_service_cidrs(inventory)
+
+
+def _validate_extra_service_cidrs(inventory: model.Inventory) -> Problems:
+    settings = inventory.settings
+    taken = {"pod_cidr": settings.pod_cidr}
+    if settings.is_hosted:
+        taken[f"{settings.provider}.network"] = settings.hosted_settings.network
+    if clouds.is_cloud_provider(settings):
+        taken["cloud.network"] = families.Networks(settings.cloud.network)
+    for machine in inventory.machines:
+        if addresses := [*filter(None, (machine.address, machine.second))]:
+            taken[f"the address of {machine.name},"] = families.Networks(
+                *map(ipaddress.ip_network, addresses)
+            )
+    for number, cidr in enumerate(settings.extra_service_cidrs, 1):
+        keys = (*_SETTINGS, "extra_service_cidrs", str(number))
+        for name, networks in taken.items():
+            if overlap := cidr.first_overlap(networks):
+                yield keys, f"{overlap[0]} overlaps {name} {overlap[1]}; choose networks that do not overlap"
+        for network in cidr.all_networks:
+            if network.version not in settings.service_cidr.ip_versions:
+                yield keys, f"{network} is IPv{network.version}, but service_cidr is not; remove it"
+            elif network.version == 6 and network.prefixlen < 64:
+                yield keys, f"{network} is too large for the API server; use /64 or smaller"
 
 
 def _is_cni_self_managed(settings: schema.ClusterSettings) -> bool:

@@ -12,9 +12,10 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from kubeforge import errors
-from kubeforge.inventory import model
+from kubeforge.inventory import model, validate_networks
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.workflows import control_plane_replacement, pipeline
@@ -54,6 +55,10 @@ def run(
         outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
     except kinds.MigrationNeeded as needed:
         steps = schedule.all_steps(needed.changes, inventory)
+        # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
+        pki.issue_admin_kubeconfigs(
+            schedule.with_old_values(inventory, needed.changes), context.state, context.now
+        )
         require_possible(needed, inventory, context.state)
         _check_options(steps, context, stages, consent)
         inventory = _prepare(context, inventory, load, needed.changes)
@@ -66,11 +71,16 @@ def require_possible(
     needed: kinds.MigrationNeeded, inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     """Raise errors.MachineError if one of the changes cannot start."""
-    if problems := [
-        problem
-        for change in needed.changes
-        for problem in kinds.KINDS[change.kind].problems(change, inventory, state, needed.members)
-    ]:
+    problems = []
+    for index, change in enumerate(needed.changes):
+        problems += kinds.KINDS[change.kind].problems(change, inventory, state, needed.members)
+        # Such as a new pod CIDR in the old Service CIDR.
+        between = schedule.with_old_values(inventory, needed.changes[index + 1 :])
+        problems += [
+            f"after the change of {change.kind} alone, {keys[-1]} would be invalid: {text}"
+            for keys, text in validate_networks.validate_network_settings(between)
+        ]
+    if problems:
         raise errors.MachineError(
             problems, hint="nothing was changed; correct that, or put the old values back"
         )
@@ -167,6 +177,7 @@ def _run_step(
 
         pipeline.run(context, inventory, (pipeline.Stage(name, run_stage, lambda _: ""),))
 
+    pki.issue_admin_kubeconfigs(inventory, context.state, context.now)
     if step.before:
         act(step.name, step.before)
     if step.until:

@@ -79,9 +79,12 @@ etcd_hardened: "{{ kubeforge_hardened }}"
 etcd_extra_flags: "{{ kubeforge_flags['etcd'] | default({}) }}"
 
 haproxy_files: "{{ kubeforge_own_files }}"
-haproxy_bind_address: >-
-  {{ kubeforge_api_vip if kubeforge_is_control_plane and kubeforge_api_vip else {'0.0.0.0': '*'}.get(kubeforge_any_address, '::') }}
-haproxy_bind_port: "{{ kubeforge_api_port }}"
+# While the API's address changes, kubeforge_api_listeners and kubeforge_virtual_ips have the old and the new one.
+kubeforge_listeners: >-
+  {{ kubeforge_api_listeners | default([{'address': kubeforge_api_vip if kubeforge_is_control_plane else '', 'port': kubeforge_api_port}], true) }}
+haproxy_bind_address: "{{ kubeforge_listeners[0].address or {'0.0.0.0': '*'}.get(kubeforge_any_address, '::') }}"
+haproxy_bind_port: "{{ kubeforge_listeners[0].port }}"
+haproxy_extra_binds: "{{ kubeforge_listeners[1:] }}"
 # Each node keeps about five connections open. The limit grows in steps, so that adding a node rarely reloads HAProxy.
 haproxy_maxconn: "{{ 4000 * (1 + groups.cluster | length // 250) }}"
 haproxy_servers: >-
@@ -89,18 +92,24 @@ haproxy_servers: >-
      | zip(groups.control_plane | map('extract', hostvars, 'kubeforge_address')))
      | dict2items(key_name='name', value_name='address') }}
 
-keepalived_virtual_address: "{{ kubeforge_api_vip }}"
-keepalived_prefix: "{{ 128 if ':' in kubeforge_api_vip else 32 }}"
-keepalived_port: "{{ kubeforge_api_port }}"
+kubeforge_vips: >-
+  {{ kubeforge_virtual_ips
+     | default([{'address': kubeforge_api_vip, 'port': kubeforge_api_port, 'interface': kubeforge_api_vip_interface | default('')}], true) }}
+keepalived_virtual_address: "{{ kubeforge_vips[0].address }}"
+keepalived_prefix: "{{ 128 if ':' in keepalived_virtual_address else 32 }}"
+keepalived_port: "{{ kubeforge_vips[0].port }}"
+keepalived_extra_addresses: "{{ kubeforge_vips[1:] }}"
+keepalived_reloads: "{{ kubeforge_virtual_ips is defined }}"
 keepalived_address: "{{ kubeforge_address }}"
 keepalived_machines: "{{ groups.load_balancer | map('extract', hostvars, 'kubeforge_address') | list }}"
-keepalived_interface: "{{ kubeforge_api_vip_interface | default('') }}"
+keepalived_interface: "{{ kubeforge_vips[0].interface }}"
 
 kube_apiserver_upstream: "{{ kubeforge_upstream['kube-apiserver'] | default({}) }}"
 kube_apiserver_files: "{{ kubeforge_own_files }}"
 kube_apiserver_advertise_address: "{{ kubeforge_address }}"
 # If HAProxy runs on the same machine, it binds the virtual IP, so the API server must not bind the wildcard address.
-kube_apiserver_bind_address: "{{ kubeforge_address if inventory_hostname in groups.load_balancer else kubeforge_any_address }}"
+kube_apiserver_bind_address: >-
+  {{ kubeforge_address if kubeforge_api_server_binds_own_address | default(inventory_hostname in groups.load_balancer) else kubeforge_any_address }}
 kube_apiserver_datastore: "{{ 'sqlite:///var/lib/kube-apiserver/state.db' if kubeforge_datastore == 'sqlite' else '' }}"
 kube_apiserver_etcd_servers: "{{ kubeforge_etcd_endpoints }}"
 # The list of etcd endpoints starts with this machine's own member.

@@ -85,7 +85,7 @@ def _proxy_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
         # In this mode, the machine treats packets for Services as its own.
         ports = settings.node_port_range
         yield Traffic("NodePorts", MACHINES_AND_PODS, (f"tcp {ports}", f"udp {ports}"))
-        for network in str(settings.service_cidr).split(","):
+        for network in ",".join(map(str, inventory.service_cidrs)).split(","):
             yield Traffic("Services", MACHINES_AND_PODS, ("all",), destination=network)
 
 

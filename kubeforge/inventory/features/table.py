@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from kubeforge.config import monitoring, node_storage
-from kubeforge.inventory import model, upstream
+from kubeforge.inventory import api_listeners, model, upstream
 from kubeforge.inventory.features import network
 from kubeforge.inventory.features.description import (
     MACHINES,
@@ -40,14 +40,22 @@ def _binds_metrics_port(unit: str) -> Callable[[model.Inventory, model.Machine],
 
 def _api_server_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
     port = inventory.settings.component_flags.get("kube-apiserver", {}).get("secure-port", API_PORT)
-    yield Traffic("API server", MACHINES_AND_PODS, (f"tcp {port}",), public=not inventory.load_balancer)
+    yield Traffic(
+        "API server",
+        MACHINES_AND_PODS,
+        (f"tcp {port}",),
+        public=api_listeners.clients_bypass_load_balancers(inventory),
+    )
 
 
 def _haproxy_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
-    api = inventory.settings.api
-    # Next to an API server, HAProxy binds only the virtual IP, so both can use port 6443.
-    address = str(api.vip) if _is_control_plane(inventory, machine) and api.vip else ""
-    yield Binding(api.port, "haproxy.service", address)
+    for address, port in api_listeners.haproxy_addresses(inventory, machine):
+        yield Binding(port, "haproxy.service", address)
+
+
+def _haproxy_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    ports = dict.fromkeys(f"tcp {api.port}" for api in inventory.api_endpoints)
+    yield Traffic("API address", MACHINES_AND_PODS, tuple(ports), public=True)
 
 
 def _controller_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
@@ -86,7 +94,7 @@ _CONTROL_PLANE = (
             Binding(
                 API_PORT,
                 "kube-apiserver.service",
-                machine.address if machine in inventory.load_balancer else "",
+                machine.address if api_listeners.api_server_binds_own_address(inventory, machine) else "",
             )
         ],
         removable=False,
@@ -97,9 +105,7 @@ _CONTROL_PLANE = (
         runs=lambda inventory, machine: machine in inventory.load_balancer,
         role="haproxy",
         units=("haproxy",),
-        traffic=lambda inventory: [
-            Traffic("API address", MACHINES_AND_PODS, (f"tcp {inventory.settings.api.port}",), public=True)
-        ],
+        traffic=_haproxy_traffic,
         bindings=_haproxy_bindings,
         cleanup=Cleanup(
             files=("/etc/haproxy/haproxy.cfg", "/etc/haproxy/kubernetes-ca.crt"),
@@ -110,9 +116,7 @@ _CONTROL_PLANE = (
     ),
     Feature(
         name="keepalived",
-        runs=lambda inventory, machine: (
-            bool(inventory.settings.api.vip) and machine in inventory.load_balancer
-        ),
+        runs=lambda inventory, machine: inventory.has_virtual_ip and machine in inventory.load_balancer,
         role="keepalived",
         units=("keepalived",),
         traffic=lambda inventory: [Traffic("api.vip", MACHINES, ("112",))],

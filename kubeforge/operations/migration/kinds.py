@@ -6,12 +6,18 @@ from collections.abc import Mapping, Sequence
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.migration import interface
+from kubeforge.operations.migration import api_address, interface, service_cidr
 from kubeforge.stages.preflight import facts, ownership
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
-KINDS: dict[str, interface.Kind] = {}
+KINDS: dict[str, interface.Kind] = {
+    kind.name: kind
+    for kind in (
+        api_address.ApiAddress(),
+        service_cidr.ServiceCidr(),
+    )
+}
 """Several changes run in this order."""
 
 

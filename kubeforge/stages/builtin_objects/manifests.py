@@ -140,6 +140,11 @@ def template_values(
         "upstream_api_server": upstream.uses_upstream(inventory, "kube-apiserver"),
         "pod_cidr": str(settings.pod_cidr),
         "service_cidr": str(settings.service_cidr),
+        # During a migration, `service_cidr` needs an object too, because the default one is replaced.
+        "service_cidrs": [
+            str(cidr)
+            for cidr in inventory.service_cidrs[0 if inventory.coexisting_values("service_cidr") else 1 :]
+        ],
         "dns_address": str(inventory.dns_service_ip),
         "dns": settings.dns,
         "cluster_dns": settings.dns.provider == "kubeforge",

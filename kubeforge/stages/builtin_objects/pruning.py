@@ -23,6 +23,7 @@ KINDS = (
     ("v1", "ConfigMap"),
     ("v1", "ServiceAccount"),
     ("networking.k8s.io/v1", "IngressClass"),
+    ("networking.k8s.io/v1", "ServiceCIDR"),
     ("node.k8s.io/v1", "RuntimeClass"),
     ("snapshot.storage.k8s.io/v1", "VolumeSnapshotClass"),
     ("storage.k8s.io/v1", "StorageClass"),

@@ -21,6 +21,7 @@ def no_proxy(inventory: model.Inventory, machine: model.Machine) -> list[str]:
     entries = [
         *("localhost", "127.0.0.1", "::1", ".svc", f".{settings.cluster_domain}"),
         *f"{settings.pod_cidr},{settings.service_cidr}".split(","),
+        *(str(network) for cidr in inventory.service_cidrs for network in cidr.all_networks),
         *(inventory.api_host, str(settings.api.vip or ""), str(settings.cloud.network) if is_cloud else ""),
         *(text for host in (machine, *machines) for text in (host.name, host.address, host.second)),
         *settings.http_proxy.no_proxy,

@@ -25,8 +25,16 @@ from kubeforge.config import (
     volume_tools,
 )
 from kubeforge.config import local_machines as sizes
+from kubeforge.inventory import (
+    api_listeners,
+    connection,
+    hybrid,
+    labels_and_taints,
+    model,
+    ssh_options,
+    upstream,
+)
 from kubeforge.inventory import clouds as inventory_clouds
-from kubeforge.inventory import connection, hybrid, labels_and_taints, model, ssh_options, upstream
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
@@ -331,6 +339,7 @@ def host_variables(
             msgspec.json.encode(list(firewall.machine_firewall_rules(inventory, machine)))
         ),
         **http_proxy.proxy_variables(inventory, machine),
+        **api_listeners.migration_variables(inventory, machine),
     }
     if machine.is_admin_host:
         result["ansible_pipelining"] = True  # The inventory must not turn it off; see `render_ansible_cfg`.

@@ -277,7 +277,7 @@ def _new_machine_problems(
         yield from _disk_pressure_problems(inventory, machine, machine_facts)
     roles = roles_of(inventory, machine)
     runs_program = {"etcd": "etcd" in roles, "haproxy": "load_balancer" in roles}
-    runs_program["keepalived"] = runs_program["haproxy"] and bool(inventory.settings.api.vip)
+    runs_program["keepalived"] = runs_program["haproxy"] and inventory.has_virtual_ip
     for setting in machine_facts.settings:
         if runs_program.get(setting.what):
             yield (

@@ -80,6 +80,28 @@ def find(
     return errors, warnings
 
 
+def service_range_errors(
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    old: families.Networks,
+    new: families.Networks,
+) -> Iterator[str]:
+    """Yield what a running cluster could no longer reach with the `new` Service CIDR."""
+    uses = list(_inventory_uses(inventory))
+    for name, machine_facts in facts_by_name.items():
+        uses += _machine_uses(inventory, name, machine_facts.host, is_installed=True)
+    for cidr in new.all_networks:
+        overlaps = [
+            use
+            for use in uses
+            if _overlap(use.network, cidr)
+            and not (use.network[0] in old and use.network[-1] in old)
+            and not _may_be_harmless(use, "service_cidr", cidr)
+        ]
+        for text in _describe(overlaps, "service_cidr", cidr):
+            yield f"{text}, so nodes and pods could not reach those addresses; choose another range"
+
+
 def _overlap(first: families.Network, second: families.Network) -> bool:
     return first.version == second.version and first.overlaps(second)
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from kubeforge.stages.preflight import host_network
+from kubeforge.stages.preflight import api_address, host_network
 from kubeforge.stages.preflight.supported_systems import PYTHON_VERSIONS
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
@@ -121,7 +121,7 @@ $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
   echo "port=$local ${unit:--} ${name:--}"
 done
 """
-SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT
+SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 
 
 def program_checks(paths: Iterable[str]) -> str:
@@ -201,6 +201,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     programs: dict[str, installed.Program] = {}
     missing_programs: tuple[str, ...] = ()
     host: host_network.HostNetwork = host_network.HostNetwork()
+    api: api_address.ApiAddress = api_address.ApiAddress()
     image_file_system: str = ""
     lacks_overlayfs: bool = False
     sudo_requires_tty: bool = False
@@ -291,6 +292,7 @@ def parse(text: str) -> Facts:
         mounts=mounts,
         missing_programs=tuple(missing_programs),
         host=host_network.parse(text.splitlines()),
+        api=api_address.parse(values),
         image_file_system=values.get("image_file_system", ""),
         lacks_overlayfs=values.get("overlayfs") == "no",
         sudo_requires_tty=values.get("sudo_requires_tty") == "yes",

@@ -33,6 +33,8 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
     if plugin_error := network_plugins.plugin_change_error(settings, fact.network_plugin, fact.network):
         yield plugin_error
     overridden_flags = {name for flags in settings.component_flags.values() for name in flags}
+    if inventory.migration and inventory.migration.kind == "service_cidr":
+        overridden_flags |= {"service-cluster-ip-range", "cluster-dns"}
     if "cluster-dns" not in overridden_flags and _moves_dns_service(
         inventory, address := fact.flags.get("cluster-dns", "")
     ):

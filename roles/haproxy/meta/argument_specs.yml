@@ -38,6 +38,11 @@ argument_specs:
         description: The port to listen on.
         type: int
         default: 6443
+      haproxy_extra_binds:
+        description: Further listeners, each with an `address` and a `port`. An empty address stands for all.
+        type: list
+        elements: dict
+        default: []
       haproxy_check_interval:
         description: The interval of the TCP health check. After two failures, connections to that server are closed.
         type: str

@@ -41,3 +41,12 @@ argument_specs:
         description: HAProxy's port, to which the other machines connect to check the holder of the virtual IP.
         type: int
         default: 6443
+      keepalived_extra_addresses:
+        description: Further virtual IPs that move with the first, each with an `address` and an `interface`, which may be empty.
+        type: list
+        elements: dict
+        default: []
+      keepalived_reloads:
+        description: Whether changes are applied with a reload, which keeps the virtual IPs in place, instead of a restart.
+        type: bool
+        default: false

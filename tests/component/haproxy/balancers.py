@@ -32,8 +32,8 @@ def start_api_server(machine: Machine) -> None:
     )
 
 
-def start_load_balancer(network: Network, machine: Machine, ca_file: Path, count: int = 3) -> None:
-    variables = {
+def role_variables(network: Network, machine: Machine, count: int = 3) -> dict[str, Any]:
+    return {
         "haproxy_bind_address": network.virtual_ip,
         "haproxy_maxconn": 100,
         "haproxy_servers": [{"name": peer.name, "address": peer.address} for peer in network.machines],
@@ -43,6 +43,12 @@ def start_load_balancer(network: Network, machine: Machine, ca_file: Path, count
         "__keepalived_interface": "eth0",
         "__keepalived_priority": 200 - 10 * network.machines.index(machine),
     }
+
+
+def start_load_balancer(
+    network: Network, machine: Machine, ca_file: Path, count: int = 3, **overrides: Any
+) -> None:
+    variables = role_variables(network, machine, count) | overrides
     haproxy = machine.directory / "haproxy.cfg"
     text = render(machine, "haproxy", "haproxy.cfg.j2", variables)
     haproxy.write_text(text.replace("/etc/haproxy/kubernetes-ca.crt", str(ca_file)))
@@ -53,7 +59,7 @@ def start_load_balancer(network: Network, machine: Machine, ca_file: Path, count
 
 
 @contextlib.contextmanager
-def running_network(directory: Path, count: int = 3) -> Iterator[Network]:
+def running_network(directory: Path, count: int = 3, **overrides: Any) -> Iterator[Network]:
     """Yields three machines with API servers, of which the first ``count`` are load balancers."""
     ca = Authority(directory)
     certificate, key = ca.issue("kube-apiserver", usage="server", names=("kubernetes",))
@@ -62,7 +68,7 @@ def running_network(directory: Path, count: int = 3) -> Iterator[Network]:
     network = Network(directory)
     try:
         for machine in network.machines[:count]:
-            start_load_balancer(network, machine, ca.cafile, count)
+            start_load_balancer(network, machine, ca.cafile, count, **overrides)
         # As during the first installation, the address exists before any API server does.
         network.wait_for_holder(*network.machines)
         for machine in network.machines:

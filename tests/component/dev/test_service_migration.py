@@ -1,0 +1,211 @@
+"""The actions that change the Service CIDR, with a real API server and controllers, and simulated nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import json
+import threading
+
+import pytest
+
+from control_plane.api import meta
+from control_plane.api.resources import PODS
+from control_plane.client import rest
+from kubeforge import errors, progress
+from kubeforge.config import families
+from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves
+from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.state import local as states
+from tests.e2e.cluster import service, workload
+from tests.unit.kubeforge.operations.migration.sites import load_inventory
+from tests.waiting import eventually
+
+KIND = kinds.KINDS["service_cidr"]
+OLD, NEW = "10.96.0.0/12", "172.20.0.0/20"
+CHANGE = interface.Change(
+    kind=KIND.name,
+    old={"service_cidr": OLD, "dns.address": "10.96.0.10"},
+    new={"service_cidr": NEW, "dns.address": "172.20.0.10"},
+)
+TEMPLATE = {"terminationGracePeriodSeconds": 0, "containers": [{"name": "main", "image": "web"}]}
+
+
+class Site:
+    def __init__(self, running, kubectl, directory) -> None:
+        self.kubectl = kubectl
+        self.state = states.ClusterState(directory / "state")
+        states.write_atomic(self.state.super_admin_kubeconfig, running.kubeconfig.read_bytes())
+        self.inventory = load_inventory(directory, service_cidr=NEW)
+        for name, cidr in (("old", OLD), ("new", NEW)):
+            spec = {"metadata": {"name": name}, "spec": {"cidrs": [cidr]}}
+            kubectl.apply({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", **spec})
+            kubectl.wait(f"servicecidr/{name}", "condition=Ready")
+
+    def get(self, *arguments):
+        return json.loads(self.kubectl("get", *arguments, "-o", "json", "--show-managed-fields"))
+
+    def services(self):
+        return {meta.name_of(item): item for item in self.get("services")["items"]}
+
+    def endpoints(self, name):
+        slices = self.get("endpointslices", "-l", f"kubernetes.io/service-name={name}")["items"]
+        return sorted(entry["addresses"][0] for item in slices for entry in item["endpoints"] or ())
+
+    def act(self, name, when, change=CHANGE):
+        step = next(step for step in KIND.steps(change, self.inventory) if step.name == name)
+        run = interface.Run(
+            change=change,
+            inventory=self.inventory,
+            state=self.state,
+            reporter=progress.SilentReporter(),
+            roll_out=lambda _: None,
+        )
+        getattr(step, when)(run)
+
+    def call(self, request):
+        async def call():
+            async with admin_client.client(self.state) as api:
+                return await request(api)
+
+        return asyncio.run(call())
+
+
+@pytest.fixture
+def site(start, tmp_path) -> Site:
+    site = Site(*start(nodes=2), tmp_path)
+    site.kubectl.apply(workload("Deployment", "web", TEMPLATE, replicas=3))
+    site.kubectl.apply(
+        service("web", type="NodePort", externalTrafficPolicy="Local", sessionAffinity="ClientIP")
+    )
+    site.kubectl.wait("deployment/web", "jsonpath={.status.readyReplicas}=3")
+    return site
+
+
+def without_address(item):
+    metadata = {key: value for key, value in item["metadata"].items() if key != "resourceVersion"}
+    return metadata, {key: value for key, value in item["spec"].items() if not key.startswith("clusterIP")}
+
+
+def test_services_move_with_their_fields_and_pods_restart(site: Site) -> None:
+    site.kubectl.apply(service("pinned", clusterIP="10.96.0.77"))
+    site.kubectl.apply(service("headless", clusterIP="None"))
+    site.kubectl.apply(service("manual", selector=None))
+    subset = {"addresses": [{"ip": "192.0.2.5"}], "ports": [{"port": 80}]}
+    site.kubectl.apply(
+        {"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "manual"}, "subsets": [subset]}
+    )
+    eventually(lambda: site.endpoints("manual"), "the mirrored EndpointSlice")
+    before, old_pods = site.services(), site.get("pods")["items"]
+    assert list(KIND.problems(CHANGE, site.inventory, site.state, {})) == []
+    (risk,) = KIND.risks(CHANGE, site.inventory, site.state)
+    assert "default/pinned sets clusterIP 10.96.0.77" in risk
+
+    site.act("move", "before")
+    after = site.services()
+    assert after["kubernetes"]["spec"]["clusterIP"] == "172.20.0.1"
+    assert after["pinned"]["spec"]["clusterIP"] == "172.20.0.77"
+    assert after["headless"] == before["headless"]
+    for name in ("web", "manual", "kubernetes"):
+        assert without_address(after[name]) == without_address(before[name])
+        assert ipaddress.ip_address(after[name]["spec"]["clusterIP"]) in ipaddress.ip_network(NEW)
+        alias = service_moves.alias_name(name)
+        assert after[alias]["spec"]["clusterIP"] == before[name]["spec"]["clusterIP"]
+        eventually(
+            lambda a=alias, n=name: site.endpoints(a) == site.endpoints(n) != [], f"endpoints of {name}"
+        )
+
+    site.act("move", "after")
+    assert site.get("servicecidr", "kubernetes")["spec"]["cidrs"] == [NEW]
+    site.act("restart", "after")
+    pods = site.get("pods")["items"]
+    assert len(pods) == 3 and not set(map(meta.uid_of, pods)) & set(map(meta.uid_of, old_pods))
+    site.act("remove", "before")
+    assert site.services().keys() == before.keys()
+
+
+def test_move_continues_or_returns_after_an_interruption_at_any_request(site: Site, monkeypatch) -> None:
+    before = site.services()["web"]
+    raw = rest.Client.raw
+
+    def move(old, new, writes):
+        async def limited(self, method, *arguments, **options):
+            nonlocal writes
+            writes -= method != "GET"
+            if writes < 0:
+                raise InterruptedError
+            return await raw(self, method, *arguments, **options)
+
+        # The API's own Service stays, so that only one Service moves.
+        kept = (ipaddress.ip_network("10.96.0.1/32"),)
+        target = service_moves.Target(old=families.parse(old), new=families.parse(new), kept=kept)
+        with monkeypatch.context() as patch:
+            patch.setattr(rest.Client, "raw", limited)
+            site.call(lambda api: service_moves.move_services(api, target, progress.SilentReporter()))
+
+    for writes in range(1, 4):
+        for continues in (True, False):
+            with pytest.raises(InterruptedError):
+                move(OLD, NEW, writes)
+            if continues:
+                move(OLD, NEW, 100)
+                assert site.services()["web"]["spec"]["clusterIP"].startswith("172.20.")
+            move(NEW, OLD, 100)
+            site.call(service_moves.delete_aliases)
+            after = site.services()["web"]
+            assert (without_address(after), after["spec"]) == (without_address(before), before["spec"])
+
+
+def test_what_would_be_lost_blocks_the_change(site: Site) -> None:
+    site.kubectl("run", "bare", "--image=web")
+    site.kubectl.wait("pod/bare", "condition=Ready")
+    site.kubectl.apply(service("taken", clusterIP="172.20.0.10"))
+    site.kubectl.apply(service("outside", type="LoadBalancer", loadBalancerClass="example.com/other"))
+    status = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.8"}]}}}
+    site.kubectl("patch", "service/outside", "--subresource=status", "--type=merge", "-p", json.dumps(status))
+    bare, outside, taken = KIND.problems(CHANGE, site.inventory, site.state, {})
+    assert "default/bare" in bare and "default/outside" in outside
+    assert "default/taken has 172.20.0.10, which kube-system/kube-dns needs" in taken
+
+
+def test_workload_loses_one_ready_pod_at_a_time(site: Site) -> None:
+    old = set(map(meta.uid_of, site.get("pods")["items"]))
+    counts, stop = [], threading.Event()
+
+    async def count_ready_pods(api):
+        while not stop.is_set():
+            pods = (await api.list(PODS)).items
+            counts.append(
+                sum(meta.is_condition_true(pod, "Ready") and not meta.is_deleting(pod) for pod in pods)
+            )
+            await asyncio.sleep(0.01)
+
+    watcher = threading.Thread(target=site.call, args=(count_ready_pods,))
+    watcher.start()
+    try:
+        site.call(
+            lambda api: pod_restarts.replace_pods(api, lambda pod: meta.uid_of(pod) in old, lambda *_: None)
+        )
+    finally:
+        stop.set()
+        watcher.join()
+    assert min(counts) >= 2 and not old & set(map(meta.uid_of, site.get("pods")["items"]))
+
+
+@pytest.mark.parametrize("obstacle", ["budget", "cordon"])
+def test_replacement_stops_and_names_the_obstacle(site: Site, obstacle: str) -> None:
+    old = set(map(meta.uid_of, site.get("pods")["items"]))
+    if obstacle == "budget":
+        site.kubectl("create", "pdb", "web", "--selector=app=web", "--min-available=3")
+    else:
+        site.kubectl("cordon", "-l", "kubernetes.io/os=linux")
+    for _ in range(2):  # The second run knows nothing about the first.
+        with pytest.raises(
+            errors.VerifyError, match=r"ReplicaSet web-.*(budget web|is not ready|was evicted)"
+        ):
+            site.call(
+                lambda api: pod_restarts.replace_pods(
+                    api, lambda pod: meta.uid_of(pod) in old, lambda *_: None, stall_seconds=1.5
+                )
+            )
+    assert len(old & set(map(meta.uid_of, site.get("pods")["items"]))) == (3 if obstacle == "budget" else 2)

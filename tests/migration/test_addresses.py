@@ -1,0 +1,86 @@
+"""The API's address and the Service CIDR change on an installed cluster under load."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadedCluster]:
+    metal = {"addresses": [f"{PREFIX}.100-{PREFIX}.109"]}
+    settings = {"service_cidr": "10.96.0.0/16", "metal_load_balancer": metal}
+    with running(tmp_path_factory.mktemp("addresses"), **settings) as site:
+        yield site
+
+
+def has_address(site: LoadedCluster, address: str) -> bool:
+    return any(
+        site.cluster.on(name, f"ip -brief address show to {address}") for name in ("cp1", "cp2", "cp3")
+    )
+
+
+def test_virtual_ip_and_port_change(site: LoadedCluster) -> None:
+    pods = site.pods().keys()
+    site.change(api={"vip": f"{PREFIX}.8", "port": 8443})
+    assert "api, step 3 of 3" in site.cluster.kubeforge("plan", expect=2, seconds=600).stdout
+    with site.undisturbed():
+        assert f"--server=https://{PREFIX}.8:8443" in site.up_killed_in_each_step()
+    assert site.server() == f"https://{PREFIX}.8:8443" and not has_address(site, f"{PREFIX}.9")
+    assert site.pods().keys() == pods
+
+
+def test_service_cidr_moves(site: LoadedCluster) -> None:
+    cluster = site.cluster
+    for name in ("first", "second"):
+        cluster.kubectl("-n", NAMESPACE, "expose", "deployment/web", f"--name={name}", "--type=LoadBalancer")
+        cluster.wait(
+            f"service/{name}", condition="jsonpath={.status.loadBalancer.ingress}", namespace=NAMESPACE
+        )
+    # Without a request, the second Service would get the lower address that becomes free.
+    cluster.kubectl("-n", NAMESPACE, "delete", "service", "first")
+    status = cluster.get("service", "second", namespace=NAMESPACE)["status"]
+    site.change(service_cidr="172.20.0.0/20")
+    assert FLAG in cluster.kubeforge("up", expect=4, seconds=600).stderr
+    with site.undisturbed():
+        site.up_killed_in_each_step(FLAG)
+    assert all(
+        item["spec"]["clusterIP"].startswith("172.20.") for item in cluster.get("services", "-A")["items"]
+    )
+    assert cluster.get("service", "second", namespace=NAMESPACE)["status"] == status
+    assert "172.20.0.10" in cluster.kubectl("-n", NAMESPACE, "exec", "db-0", "--", "cat", "/etc/resolv.conf")
+
+
+def test_service_cidr_grows_and_gets_another_range(site: LoadedCluster) -> None:
+    pods = site.pods().keys()
+    wider = site.settings["service_cidr"].partition("/")[0] + "/14"
+    site.change(service_cidr=wider, extra_service_cidrs=["172.30.0.0/24"])
+    with site.undisturbed():
+        site.up()
+    site.cluster.kubectl("create", "service", "clusterip", "extra", "--tcp=80", "--clusterip=172.30.0.5")
+    site.cluster.kubectl("delete", "service", "extra")
+    site.change(extra_service_cidrs=None)
+    site.up()
+    site.cluster.wait("servicecidr/kubeforge-172-30-0-0-24", condition="delete")
+    assert [item["spec"]["cidrs"] for item in site.cluster.get("servicecidrs")["items"]] == [[wider]]
+    assert site.pods().keys() == pods
+
+
+def test_virtual_ip_is_removed_and_added(site: LoadedCluster) -> None:
+    site.change(api={"vip": f"{PREFIX}.9"})
+    site.up()
+    for api, address in (({"host": f"{PREFIX}.11"}, f"{PREFIX}.11"), ({"vip": f"{PREFIX}.9"}, f"{PREFIX}.9")):
+        site.change(api=api)
+        # As on another admin host, only the machines' SSH keys are left.
+        for name in ("pki", "files", "ansible"):
+            shutil.rmtree(site.cluster.state / name)
+        (site.cluster.state / "revision.json").unlink()
+        # Without a load balancer, clients notice when their API server restarts.
+        with site.undisturbed(longest_write_gap=30):
+            site.up()
+        assert site.server() == f"https://{address}:6443"
+        assert has_address(site, f"{PREFIX}.9") == ("vip" in api)

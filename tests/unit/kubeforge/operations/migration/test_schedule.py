@@ -1,0 +1,158 @@
+"""The order of steps, and how an interrupted migration continues or returns."""
+
+from __future__ import annotations
+
+import datetime
+
+import pytest
+
+from kubeforge import errors, progress
+from kubeforge.config import api_endpoint
+from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.converge import selection
+from kubeforge.stages.pki import apiserver_sans
+from kubeforge.stages.preflight import facts, immutable_settings
+from kubeforge.state import local as states
+from kubeforge.state.remote import archive
+from kubeforge.workflows import migration, pipeline
+from tests.unit.kubeforge.operations.migration.sites import load_inventory
+
+OLD, NEW = "10.96.0.0/16", "172.20.0.0/20"
+SERVICES = interface.Change(
+    kind="service_cidr",
+    old={"service_cidr": OLD, "dns.address": "10.96.0.10"},
+    new={"service_cidr": NEW, "dns.address": "172.20.0.10"},
+)
+API = interface.Change(
+    kind="api",
+    old=api_endpoint.to_values("https://10.88.0.8:6443", "10.88.0.8", ""),
+    new=api_endpoint.to_values("https://10.88.0.9:6443", "10.88.0.9", ""),
+)
+INSTALLED = facts.parse(f"flags=service-cluster-ip-range={OLD} cluster-dns=10.96.0.10")
+
+
+def remaining(tmp_path, step, cidr):
+    wanted = load_inventory(tmp_path, service_cidr=cidr)
+    steps = schedule.remaining_steps(record.Record(changes=(SERVICES,), step=step), wanted)
+    return [(item.step.name, ",".join(map(str, item.inventory(wanted).service_cidrs))) for item in steps]
+
+
+def test_interrupted_step_is_repeated(tmp_path) -> None:
+    assert remaining(tmp_path, "restart", NEW) == [("restart", f"{NEW},{OLD}"), ("remove", NEW)]
+
+
+@pytest.mark.parametrize(("step", "first"), [("add", 3), ("move", 1), ("restart", 1), ("remove", 0)])
+def test_old_value_reverses_only_what_may_have_happened(tmp_path, step, first) -> None:
+    both = f"{OLD},{NEW}"
+    steps = [("add", f"{NEW},{OLD}"), ("move", both), ("restart", both), ("remove", OLD)]
+    assert remaining(tmp_path, step, OLD) == steps[first:]
+
+
+def test_third_value_is_refused_until_the_change_is_finished(tmp_path) -> None:
+    with pytest.raises(errors.ConfigError, match="neither the old nor the new values"):
+        remaining(tmp_path, "move", "172.21.0.0/20")
+
+
+def test_later_change_keeps_its_old_values_and_can_be_dropped(tmp_path) -> None:
+    unfinished = record.Record(changes=(API, SERVICES), step="move")
+    wanted = load_inventory(tmp_path, service_cidr=NEW)
+    cidrs = [
+        str(item.inventory(wanted).settings.service_cidr)
+        for item in schedule.remaining_steps(unfinished, wanted)
+    ]
+    assert cidrs == [OLD, OLD, OLD, NEW, NEW, NEW]
+    assert len(schedule.remaining_steps(unfinished, load_inventory(tmp_path, service_cidr=OLD))) == 2
+
+
+@pytest.mark.parametrize(
+    ("settings", "restarts_pods"),
+    [
+        ({"service_cidr": "10.96.0.0/12"}, False),
+        ({"service_cidr": "10.96.0.0/20"}, True),
+        ({"service_cidr": NEW}, True),
+        ({"service_cidr": OLD, "dns": {"address": "10.96.0.53"}}, True),
+    ],
+)
+def test_every_step_of_a_service_change_passes_preflight(tmp_path, settings, restarts_pods) -> None:
+    wanted, kind = load_inventory(tmp_path, **settings), kinds.KINDS["service_cidr"]
+    change = interface.Change(
+        kind=kind.name, old=kind.running(wanted, {"cp1": INSTALLED}), new=kind.wanted(wanted)
+    )
+    steps = schedule.all_steps([change], wanted)
+    assert change.old == SERVICES.old and any(item.step.restarts_pods for item in steps) == restarts_pods
+    for inventory in (
+        schedule.with_old_values(wanted, [change]),
+        *(item.inventory(wanted) for item in steps),
+    ):
+        assert list(immutable_settings.find_problems(inventory, INSTALLED)) == []
+
+
+@pytest.mark.parametrize(
+    "settings", [{"extra_service_cidrs": [NEW]}, {"dns": {"address": "169.254.25.10"}}, {}], ids=str
+)
+def test_ordinary_changes_need_no_migration(tmp_path, settings) -> None:
+    wanted = load_inventory(tmp_path, service_cidr=OLD, **settings)
+    assert kinds.KINDS["service_cidr"].running(wanted, {"cp1": INSTALLED}) is None
+
+
+def test_both_ranges_have_objects_and_certificates_until_the_last_step(tmp_path) -> None:
+    wanted = load_inventory(tmp_path, service_cidr=NEW, extra_service_cidrs=["172.30.0.0/24"])
+    add, *_, remove = (item.inventory(wanted) for item in schedule.all_steps([SERVICES], wanted))
+    assert manifests.template_values(add, b"", "", "")["service_cidrs"] == [OLD, NEW, "172.30.0.0/24"]
+    assert manifests.template_values(remove, b"", "", "")["service_cidrs"] == ["172.30.0.0/24"]
+    assert {"10.96.0.1", "172.20.0.1"} <= set(apiserver_sans.sans_for_cluster(add))
+    assert "10.96.0.1" not in apiserver_sans.sans_for_cluster(remove)
+
+
+@pytest.mark.parametrize(
+    ("cidr", "message"),
+    [
+        ("10.244.0.0/20", "overlaps pod_cidr"),
+        ("10.88.0.0/24", "overlaps the address of cp1"),
+        ("fd00::/112", "IPv6"),
+    ],
+)
+def test_unusable_extra_service_cidr_is_rejected(tmp_path, cidr, message) -> None:
+    with pytest.raises(errors.ConfigError, match=f"extra_service_cidrs.*{message}"):
+        load_inventory(tmp_path, extra_service_cidrs=[cidr])
+
+
+@pytest.fixture
+def interrupted(tmp_path) -> pipeline.Context:
+    state = states.ClusterState(tmp_path / "state")
+    record.write(state, record.Record(changes=(SERVICES,), step="move"))
+    return pipeline.Context(
+        state=state, reporter=progress.SilentReporter(), now=datetime.datetime.now(datetime.UTC)
+    )
+
+
+def test_record_reaches_other_admin_hosts_and_stops_other_commands(tmp_path, interrupted) -> None:
+    other = states.ClusterState(tmp_path / "other")
+    packed = archive.pack_archive(archive.read_files(interrupted.state, sealed=False), "")
+    archive.replace_shared_files(other, archive.unpack_archive(packed, ""), sealed=False)
+    assert f"service_cidr from {OLD} to {NEW}" in record.describe(other)
+    with pytest.raises(errors.StateError, match="is not finished"):
+        pipeline.run(interrupted, load_inventory(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("cidr", "consent"), [(NEW, migration.Consent.NONE), (OLD, migration.Consent.STARTED)]
+)
+def test_watch_and_reversals_need_the_flag(tmp_path, interrupted, cidr, consent) -> None:
+    with pytest.raises(errors.MachineError, match="restarts pods") as raised:
+        migration.run(interrupted, load_inventory(tmp_path, service_cidr=cidr), None, consent=consent)
+    assert "--allow-pod-restarts" in raised.value.hint
+
+
+def test_limit_is_refused(tmp_path, interrupted) -> None:
+    context = pipeline.Context(
+        state=interrupted.state,
+        reporter=None,
+        now=interrupted.now,
+        scope=selection.Scope(limit=frozenset({"w1"})),
+    )
+    with pytest.raises(errors.UsageError, match="several rollouts"):
+        migration.run(
+            context, load_inventory(tmp_path, service_cidr=NEW), None, consent=migration.Consent.ANY
+        )
