@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import io
 import os
 import socket
 
@@ -17,7 +18,7 @@ _APPEARS = 0x100 | 0x80
 async def test_socket_appears_again_until_the_registration_succeeds(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     libc, clock, error = ctypes.CDLL(None), FakeClock(), "Unauthorized"
-    with socket.socket(socket.AF_UNIX) as server, open(libc.inotify_init1(os.O_NONBLOCK), "rb", 0) as events:
+    with socket.socket(socket.AF_UNIX) as server, io.FileIO(libc.inotify_init1(os.O_NONBLOCK)) as events:
         server.bind("reg.sock")
         server.listen()
         assert libc.inotify_add_watch(events.fileno(), b".", _APPEARS) > 0
