@@ -43,7 +43,7 @@ all:
       gateway:
         enabled: true
 
-      # These networks must not overlap with the machines' network, and cannot be changed later.
+      # These networks must not overlap with the machines' network, and changing them later restarts pods.
       # pod_cidr: 10.244.0.0/16
       # service_cidr: 10.96.0.0/12
 
