@@ -71,7 +71,7 @@ def require_possible(
     needed: kinds.MigrationNeeded, inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     """Raise errors.MachineError if one of the changes cannot start."""
-    problems = []
+    problems: list[str] = []
     for index, change in enumerate(needed.changes):
         problems += kinds.KINDS[change.kind].problems(change, inventory, state, needed.members)
         # Such as a new pod CIDR in the old Service CIDR.
