@@ -220,14 +220,13 @@ class Http2Connection(asyncio.Protocol):
         self._send_blocked_data()
 
     def _send_blocked_data(self) -> None:
-        """Sends what the windows allow, a frame of each stream in turn."""
+        """Sends what the windows allow, a frame of each stream in turn, or several of the only one."""
         while self._blocked_streams and not self.paused:
             made_progress = False
+            turn_bytes = MAX_PIECE_BYTES if len(self._blocked_streams) == 1 else self._peer_max_frame_size
             for stream_id, stream in list(self._blocked_streams.items()):
                 data = stream.pending_chunks[0]
-                size = max(
-                    0, min(len(data), self._peer_max_frame_size, self._send_window, stream.send_window)
-                )
+                size = max(0, min(len(data), turn_bytes, self._send_window, stream.send_window))
                 if self.paused:
                     return
                 if not size and data:
@@ -240,12 +239,7 @@ class Http2Connection(asyncio.Protocol):
                 else:
                     stream.pending_chunks[0] = data[size:]
                 is_last_frame = stream.response_ended and not stream.pending_chunks
-                self.write(
-                    frames.encode_frame_header(
-                        frames.DATA, frames.END_STREAM if is_last_frame else 0, stream_id, size
-                    )
-                )
-                self.write(data[:size])
+                self._write_data_frames(stream_id, data[:size], frames.END_STREAM if is_last_frame else 0)
                 stream.on_bytes_sent(size)
                 if not stream.pending_chunks:
                     self._blocked_streams.pop(stream_id, None)
@@ -255,6 +249,16 @@ class Http2Connection(asyncio.Protocol):
                     self._blocked_streams[stream_id] = stream  # After a pause, the other streams go first.
             if not made_progress:
                 return
+
+    def _write_data_frames(self, stream_id: int, data: memoryview, last_flags: int) -> None:
+        step = self._peer_max_frame_size
+        last_start = max(len(data) - 1, 0) // step * step
+        if last_start:
+            header = frames.encode_frame_header(frames.DATA, 0, stream_id, step)
+            payloads = [data[start : start + step] for start in range(0, last_start, step)]
+            self.write(header.join([b"", *payloads]))
+        self.write(frames.encode_frame_header(frames.DATA, last_flags, stream_id, len(data) - last_start))
+        self.write(data[last_start:])
 
     def on_handler_done(self, stream: Http2Stream, request: Request) -> None:
         """Handles the end of a handler, whose response may still be buffered."""

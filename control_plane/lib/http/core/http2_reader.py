@@ -31,6 +31,7 @@ _FIXED_SIZES = {
 }
 _NEED_STREAM = frozenset((frames.DATA, frames.HEADERS, frames.PRIORITY_FRAME, frames.RST_STREAM))
 _NEED_NO_STREAM = frozenset((frames.SETTINGS, frames.PING, frames.GOAWAY))
+_ZERO_INCREMENTS = (b"\0\0\0\0", b"\x80\0\0\0")
 
 
 class Http2ConnectionError(Exception):
@@ -152,9 +153,18 @@ class FrameReader:
                     break
                 offset += 9 + length
                 self.work_this_iteration += 1
-                self._handle_frame(
-                    receiver, frame_type, flags, stream_id & frames.MAX_STREAM, data[offset - length : offset]
-                )
+                stream_id, payload = stream_id & frames.MAX_STREAM, data[offset - length : offset]
+                # Go's client sends two updates for every few kilobytes that it reads.
+                if (
+                    frame_type == frames.WINDOW_UPDATE
+                    and length == 4
+                    and payload not in _ZERO_INCREMENTS
+                    and self._has_settings
+                    and self._partial_header_block is None
+                ):
+                    receiver.on_frame(frame_type, flags, stream_id, payload)
+                else:
+                    self._handle_frame(receiver, frame_type, flags, stream_id, payload)
         except Http2ConnectionError as protocol_error:
             receiver.on_error(protocol_error.code, protocol_error.reason)
         except hpack.DecodeError as error:

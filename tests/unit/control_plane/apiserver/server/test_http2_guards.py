@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
@@ -31,6 +32,7 @@ from control_plane.lib.grpc.frames import (
     WINDOW_UPDATE,
     encode_frame,
 )
+from control_plane.lib.http.core import http2, http2_reader
 from tests.fuzz.wire import Transport
 
 PRIORITY = 2
@@ -297,3 +299,51 @@ async def test_http2_client_may_finish_request_body_after_early_response(peer: P
     await peer.send(encode_frame(DATA, 0, 3, bytes(limits.HTTP2_EARLY_BODY_BYTES)))
     assert peer.errors(RST_STREAM) == [frames.NO_ERROR]
     assert peer.connection.server.connections == {peer.connection}
+
+
+class Everything:
+    def __contains__(self, item: object) -> bool:
+        return True
+
+
+def random_window_update(rng: random.Random) -> bytes:
+    """Mostly valid, but sometimes of the wrong size, zero, too large, or for an idle stream."""
+    payloads = (u32(0), u32(1 << 31), u32(frames.MAX_WINDOW), u32(1 << 31 | 5), bytes(3), u32(1) + b"\0")
+    payload = rng.choice(payloads) if rng.random() < 0.03 else u32(rng.choice((1, 8192, 16_384, 300_000)))
+    stream_id = 7 if rng.random() < 0.01 else rng.choice((0, 0, 1, 1, 1 << 31 | 1, 3))
+    return encode_frame(WINDOW_UPDATE, rng.choice((0, 0xFF)), stream_id, payload)
+
+
+async def download_with_random_windows(seed: int) -> bytes:
+    """Returns what the server sends for two downloads, without the headers, which have the date."""
+    rng = random.Random(seed)
+
+    async def send_random_body(incoming: http.Request) -> http.Response:
+        return http.Response(200, random.Random(seed).randbytes(int(incoming.query)))
+
+    client = Peer(server.HttpServer(send_random_body, [], cast(Any, None), cast(Any, None)))
+    early_update = random_window_update(rng) if rng.random() < 0.05 else b""
+    await client.send(frames.PREFACE + early_update + frames.settings_frame())
+    for number in (1, 3):
+        size = rng.choice((0, 1, 16_384, 16_385, 32_768, 65_535, 262_144, 300_001))
+        await client.send(request(number, f"/?{size}"))
+    for _ in range(8):
+        unfinished_headers = request(5, flags=END_STREAM) if rng.random() < 0.02 else b""
+        await client.send(unfinished_headers + b"".join(random_window_update(rng) for _ in range(3)))
+    client.connection.connection_lost(None)
+    output = bytes(client.transport.written)
+    for headers in client.received(HEADERS):
+        output = output.replace(headers, b"")
+    return output
+
+
+async def test_http2_shortcuts_send_the_same_bytes_as_handling_each_frame_alone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for seed in range(150):
+        output = await download_with_random_windows(seed)
+        with monkeypatch.context() as patch:
+            patch.setattr(http2_reader, "_ZERO_INCREMENTS", Everything())
+            patch.setattr(http2, "MAX_PIECE_BYTES", frames.DEFAULT_FRAME_SIZE)
+            is_same = output == await download_with_random_windows(seed)
+        assert is_same, f"seed {seed}"
