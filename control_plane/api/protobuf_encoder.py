@@ -120,13 +120,11 @@ def fields_encoder(fields: dict[str, Encode]) -> Encode:
     get_encoder = fields.get
 
     def encode(obj: Any) -> bytes:
-        return b"".join(
-            [
-                encoder(value)
-                for name, value in obj.items()
-                if value is not None and (encoder := get_encoder(name)) is not None
-            ]
-        )
+        parts = []  # Before Python 3.12, a comprehension is a call, which costs more than a short loop.
+        for name, value in obj.items():
+            if value is not None and (encoder := get_encoder(name)) is not None:
+                parts.append(encoder(value))
+        return b"".join(parts)
 
     return encode
 
@@ -190,7 +188,7 @@ def string_field_encoder(prefix: bytes) -> Encode:
 
 
 def _list_encoder(encoder: Encode) -> Encode:
-    return lambda items: b"".join([encoder(item) for item in items])
+    return lambda items: b"".join(map(encoder, items))
 
 
 def _object_encoder(prefix: bytes, definition_name: str, strict: bool) -> Encode:
