@@ -20,13 +20,15 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import msgspec
 
 from control_plane.api.errors import StatusError, bad_request
+from control_plane.lib import sockets
 from control_plane.lib.http.server import REQUEST_TIMEOUT as REQUEST_TIMEOUT
 from control_plane.lib.http.server import Request
 from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.server.runtime_connection import RuntimeConnection
 
 log = logging.getLogger(__name__)
 
-_CHUNK: Final = 256 << 10
+_END_OF_HEAD: Final = b"\r\n\r\n"
 _CONNECT_SECONDS: Final = 10.0
 _DROPPED_HEADERS: Final = frozenset(
     {"host", "authorization", "content-length", "transfer-encoding", "expect"}
@@ -72,22 +74,21 @@ async def proxy_stream(client: Client, head: Head, url: str, idle_seconds: float
     """Forwards the request to the runtime's ``url``, and runs the tunnel until it closes."""
     try:
         try:
-            responses, upstream = await _connect_streaming_server(url)
-            with contextlib.closing(upstream):
-                upstream.write(build_runtime_request(head, url))
-                response = await _read_response_head(responses)
+            with contextlib.closing(await _connect_streaming_server(url)) as runtime:
+                runtime.write(build_runtime_request(head, url))
+                response, body_start = await _read_response_head(runtime)
                 await client.write(response)
                 if response.split(None, 2)[1:2] == [b"101"]:
-                    await _copy_bidirectionally(client, responses, upstream, idle_seconds)
+                    await _copy_bidirectionally(client, runtime, body_start, idle_seconds)
                 else:
-                    await _relay_error_response(responses, upstream, client)
+                    await _relay_error_response(runtime, body_start, client)
         except StatusError as error:
             await client.write(error_response_bytes(error))
     except (OSError, TimeoutError) as error:
         log.info("streaming %s ended: %s", head.path, error)
 
 
-async def _connect_streaming_server(url: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def _connect_streaming_server(url: str) -> RuntimeConnection:
     """Connects to the runtime's streaming server.
 
     Raises: StatusError.
@@ -96,37 +97,37 @@ async def _connect_streaming_server(url: str) -> tuple[asyncio.StreamReader, asy
     tls = _insecure_tls_context() if target.scheme == "https" else None
     try:
         async with asyncio.timeout(_CONNECT_SECONDS):
-            return await asyncio.open_connection(
-                target.hostname, target.port, ssl=tls, limit=limits.STREAM_RESPONSE_BYTES
-            )
+            return await sockets.connect(RuntimeConnection, host=target.hostname, port=target.port, ssl=tls)
     except OSError as error:
         reason = str(error) or "timed out"
         raise StatusError(500, "InternalError", f"error dialing the container runtime: {reason}") from error
 
 
-async def _read_response_head(responses: asyncio.StreamReader) -> bytes:
-    """Reads the head of the runtime's response.
+async def _read_response_head(runtime: RuntimeConnection) -> tuple[bytes, bytes]:
+    """Returns the head of the runtime's response, and the bytes that arrived behind it.
 
     Raises: StatusError.
     """
-    try:
+    received = b""
+    with contextlib.suppress(OSError):  # This includes the timeout.
         async with asyncio.timeout(REQUEST_TIMEOUT):
-            return await responses.readuntil(b"\r\n\r\n")
-    except (OSError, EOFError, asyncio.LimitOverrunError) as error:
-        raise StatusError(500, "InternalError", "the container runtime sent no valid response") from error
+            while len(received) < limits.STREAM_RESPONSE_BYTES and (data := await runtime.read()):
+                received += data
+                if (end := received.find(_END_OF_HEAD, 0, limits.STREAM_RESPONSE_BYTES)) >= 0:
+                    end += len(_END_OF_HEAD)
+                    return received[:end], received[end:]
+    raise StatusError(500, "InternalError", "the container runtime sent no valid response")
 
 
-async def _relay_error_response(
-    responses: asyncio.StreamReader, upstream: asyncio.StreamWriter, client: Client
-) -> None:
+async def _relay_error_response(runtime: RuntimeConnection, body_start: bytes, client: Client) -> None:
     """Passes on the body of a response other than 101. Nothing goes in the other direction."""
-    if upstream.can_write_eof():
-        upstream.write_eof()  # so that the runtime closes the connection after its response
+    if not runtime.lost and runtime.transport.can_write_eof():
+        runtime.transport.write_eof()  # so that the runtime closes the connection after its response
     remaining_bytes = limits.STREAM_RESPONSE_BYTES
     async with asyncio.timeout(_CONNECT_SECONDS):
-        while data := await responses.read(remaining_bytes):
-            await client.write(data)
-            remaining_bytes -= len(data)
+        while remaining_bytes > 0 and (data := body_start or await runtime.read()):
+            await client.write(data[:remaining_bytes])
+            body_start, remaining_bytes = b"", remaining_bytes - len(data)
 
 
 def build_runtime_request(head: Head, url: str) -> bytes:
@@ -159,7 +160,7 @@ def error_response_bytes(error: StatusError) -> bytes:
 
 
 async def _copy_bidirectionally(
-    client: Client, responses: asyncio.StreamReader, upstream: asyncio.StreamWriter, idle_seconds: float
+    client: Client, runtime: RuntimeConnection, first_output: bytes, idle_seconds: float
 ) -> None:
     now = asyncio.get_running_loop().time
     last_activity = now()
@@ -168,13 +169,12 @@ async def _copy_bidirectionally(
         nonlocal last_activity
         while data := await client.read():
             last_activity = now()
-            upstream.write(data)
-            await upstream.drain()
+            await runtime.stream.write(data)
 
     async def copy_output() -> None:
-        nonlocal last_activity
-        while data := await responses.read(_CHUNK):
-            last_activity = now()
+        nonlocal last_activity, first_output
+        while data := first_output or await runtime.read():
+            first_output, last_activity = b"", now()
             try:
                 await client.write(data)
             except OSError:
