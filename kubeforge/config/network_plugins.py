@@ -19,6 +19,9 @@ from kubeforge.config import addons, pod_network, schema
 
 BUILT_IN = "kubeforge"
 NONE = "none"
+SETTING = "network.plugin"
+INTERCHANGEABLE = (BUILT_IN, "flannel", "calico")
+"""The plugins between which a running cluster can change."""
 VXLAN_PORT = pod_network.VXLAN_PORT
 """The default of `network.vxlan_port`, which is the only port that cloud firewalls open for pod traffic."""
 _VXLAN = f"udp {VXLAN_PORT}"
@@ -102,6 +105,11 @@ PLUGINS = {
 def is_third_party(settings: schema.ClusterSettings) -> bool:
     """Return whether a third-party plugin provides the pod network."""
     return settings.network.plugin != BUILT_IN
+
+
+def with_plugin(settings: schema.ClusterSettings, name: str) -> schema.ClusterSettings:
+    """Return the settings with another plugin's name. Their add-ons stay as they are."""
+    return msgspec.structs.replace(settings, network=msgspec.structs.replace(settings.network, plugin=name))
 
 
 def node_traffic(settings: schema.ClusterSettings) -> tuple[str, ...]:
@@ -342,16 +350,19 @@ def is_shadowed_by_cni_config(settings: schema.ClusterSettings, existing: str) -
 def plugin_change_error(settings: schema.ClusterSettings, runs: str, existing: str) -> str:
     """Return why the plugin cannot be changed from `runs`, or an empty string if it can.
 
-    It can change only while there is no pod network. `existing` is the machine's first CNI configuration.
+    Without a migration, it can change only while there is no pod network. `existing` is the machine's first
+    CNI configuration.
     """
     desired_plugin = settings.network.plugin
     plugin = PLUGINS.get(desired_plugin)
     if runs in ("", desired_plugin) or (runs == NONE and existing in ("", plugin.conflist if plugin else "")):
         return ""
+    difference = f"the cluster runs with network.plugin: {runs}, not {desired_plugin}"
+    if runs in INTERCHANGEABLE and desired_plugin in INTERCHANGEABLE:
+        return f"{difference}. Changing it needs all nodes to be reachable, and to run the same plugin"
     return (
-        f"the cluster runs with network.plugin: {runs}, not {desired_plugin}. The plugin cannot be changed, "
-        f"because pods keep their interfaces, addresses and routes; put {runs} back into the "
-        "inventory, or create a new cluster"
+        f"{difference}. A running cluster can change only between kubeforge, flannel and calico; "
+        f"put {runs} back into the inventory, or create a new cluster"
     )
 
 

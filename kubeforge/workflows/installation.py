@@ -10,6 +10,7 @@ from concurrent import futures
 import msgspec
 
 from kubeforge.inventory import members, model
+from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import deleted_nodes
 from kubeforge.operations.membership import stage as membership
@@ -283,7 +284,8 @@ def _delete_machines(context: Context, inventory: model.Inventory, leaving_names
 
 def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:
     """Reconcile the configured add-ons."""
-    result = addon_stage.run(outcome.sources, context.state, context.reporter.step)
+    plugins = network_features.plugin_addons_in_use(outcome.inventory)
+    result = addon_stage.run(outcome.sources, context.state, context.reporter.step, plugins)
     dns_warnings = dns_pods.check(
         outcome.inventory, context.state, context.reporter.step, waits=bool(outcome.addons or result.changes)
     )

@@ -52,6 +52,60 @@ _PLUGIN_CLEANUP = {
 }
 
 
+_BUILT_IN_CLEANUP = Cleanup(
+    paths=(
+        "/etc/cni/net.d/10-kubeforge.conflist",
+        "/run/cni-ipam-state/kubeforge",
+        "/var/lib/cni/kubeforge-chained-plugins.json",
+        "/var/lib/cni/networks/kubeforge",
+        "/var/lib/cni/results/kubeforge-*",
+    ),
+    links=("cni0", "kubeforge.1"),
+    tables=("inet kubeforge-network", "inet kubeforge-policy"),
+)
+
+
+def plugin_cleanup(name: str) -> Cleanup:
+    """Return what a CNI plugin leaves on a node."""
+    if name == network_plugins.BUILT_IN:
+        return _BUILT_IN_CLEANUP
+    plugin, cleanup = network_plugins.PLUGINS[name], _PLUGIN_CLEANUP[name]
+    return Cleanup(
+        paths=(f"/etc/cni/net.d/{plugin.conflist}", *cleanup.paths),
+        links=(*plugin.links, *cleanup.links),
+        tables=cleanup.tables,
+        chains=cleanup.chains,
+    )
+
+
+def coexisting_plugin(inventory: model.Inventory) -> str:
+    """Return the plugin that some nodes may run instead of the inventory's, during a change of the plugin."""
+    return inventory.coexisting_values(network_plugins.SETTING).get(network_plugins.SETTING, "")
+
+
+def plugin_addons_in_use(inventory: model.Inventory) -> set[str]:
+    """Return the add-ons that must not be uninstalled, although a change of the plugin does not list them."""
+    return {inventory.settings.network.plugin, coexisting_plugin(inventory)} & network_plugins.PLUGINS.keys()
+
+
+def _coexisting_plugin_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    settings = network_plugins.with_plugin(inventory.settings, coexisting_plugin(inventory))
+    open_protocols = network_plugins.node_traffic(inventory.settings)
+    protocols = tuple(text for text in network_plugins.node_traffic(settings) if text not in open_protocols)
+    yield Traffic(f"network.plugin {settings.network.plugin}", MACHINES, protocols)
+
+
+def _migration_cleanup() -> Cleanup:
+    """Return what `down` removes in the middle of a change, when a node may have any of the plugins."""
+    cleanups = [plugin_cleanup(name) for name in network_plugins.INTERCHANGEABLE]
+    return Cleanup(
+        paths=tuple(path for cleanup in cleanups for path in cleanup.paths),
+        links=("cni0-migration", *(link for cleanup in cleanups for link in cleanup.links)),
+        tables=("inet kubeforge-migration", *(table for cleanup in cleanups for table in cleanup.tables)),
+        chains=tuple(chain for cleanup in cleanups for chain in cleanup.chains),
+    )
+
+
 def _is_third_party(inventory: model.Inventory, machine: model.Machine) -> bool:
     return machine.is_node and network_plugins.is_third_party(inventory.settings)
 
@@ -64,18 +118,12 @@ def _pod_network_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
     yield Traffic(purpose, MACHINES_AND_PODS, network_plugins.pod_traffic(settings))
 
 
-def _plugin_feature(name: str, plugin: network_plugins.Plugin) -> Feature:
-    cleanup = _PLUGIN_CLEANUP[name]
+def _plugin_feature(name: str) -> Feature:
     return Feature(
         name=name,
         runs=lambda inventory, machine: machine.is_node and inventory.settings.network.plugin == name,
         removable=False,
-        cleanup=Cleanup(
-            paths=(f"/etc/cni/net.d/{plugin.conflist}", *cleanup.paths),
-            links=(*plugin.links, *cleanup.links),
-            tables=cleanup.tables,
-            chains=cleanup.chains,
-        ),
+        cleanup=plugin_cleanup(name),
     )
 
 
@@ -128,7 +176,15 @@ TUNNELS = (
         ),
         cleanup=Cleanup(unused_links=("flannel.1", "flannel-v6.1")),
     ),
-    *(_plugin_feature(name, plugin) for name, plugin in network_plugins.PLUGINS.items()),
+    *map(_plugin_feature, network_plugins.PLUGINS),
+    Feature(
+        name="network-migration",
+        runs=lambda inventory, machine: machine.is_node and bool(coexisting_plugin(inventory)),
+        other_units=("kubeforge-network-migration",),
+        traffic=_coexisting_plugin_traffic,
+        removable=False,  # The migration's last step removes it.
+        cleanup=_migration_cleanup(),
+    ),
     Feature(
         name="wireguard",
         runs=lambda inventory, machine: (
@@ -178,7 +234,11 @@ SERVICES = (
     Feature(
         name="kube-network",
         runs=lambda inventory, machine: (
-            machine.is_node and "kube-network" in network_plugins.systemd_units(inventory.settings)
+            machine.is_node
+            and (
+                "kube-network" in network_plugins.systemd_units(inventory.settings)
+                or coexisting_plugin(inventory) == network_plugins.BUILT_IN
+            )
         ),
         role="kube_network",
         units=("kube-network",),

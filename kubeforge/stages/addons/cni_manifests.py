@@ -90,6 +90,15 @@ def overridden_values(name: str, objects: Sequence[Object], settings: schema.Clu
     return warnings
 
 
+def configured_values(objects: Sequence[Object]) -> dict[str, str]:
+    """Return the values in a plugin's objects, by flannel's keys and Calico's environment variables."""
+    values: dict[str, str] = {}
+    for obj in objects:
+        with contextlib.suppress(ValueError):
+            values |= _network_values(obj)
+    return values
+
+
 def _network_values(obj: Object) -> Iterator[tuple[str, str]]:
     """Yield the values in an object that the settings may replace. Raises: ValueError."""
     data = obj.get("data")

@@ -47,7 +47,7 @@ def check(
                 await asyncio.sleep(_POLL_SECONDS)
         return []
 
-    if not inventory.prefers_dns_pods:
+    if not (inventory.prefers_dns_pods and network_plugins.needs_dns_pods(inventory.settings)):
         return []
     with stage.translate_api_errors():
         return asyncio.run(find_warnings())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from control_plane.api import errors as api_errors
 from control_plane.api.resources import NAMESPACES
@@ -41,7 +41,7 @@ async def objects_to_await(
 
 
 async def plan_changes(
-    api: rest.Client, helm: helm_commands.Helm, addons: Sequence[sources.Addon]
+    api: rest.Client, helm: helm_commands.Helm, addons: Sequence[sources.Addon], kept: Collection[str] = ()
 ) -> list[tuple[str, server_side_apply.Change]]:
     """What `up` would do, by add-on."""
     discovery = kinds.DiscoveryCache(api)
@@ -77,7 +77,7 @@ async def plan_changes(
                 (addon.name, _removal_to_change(removal))
                 for removal in await pruning.plan_removals(api, discovery, stale_keys)
             ]
-    listed_names = {addon.name for addon in addons}
+    listed_names = {*kept, *(addon.name for addon in addons)}
     for name in reversed([name for name in records if name not in listed_names]):
         result += [
             (name, change) for change in await _plan_removal(api, discovery, records[name], retained_keys)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 import msgspec
 
@@ -61,7 +61,7 @@ def has_addon_records(state: states.ClusterState) -> bool:
 
 
 def plan(
-    addons: Sequence[sources.Addon], state: states.ClusterState
+    addons: Sequence[sources.Addon], state: states.ClusterState, kept: Collection[str] = ()
 ) -> list[tuple[str, server_side_apply.Change]]:
     """Return what `run` would change in each add-on.
 
@@ -70,14 +70,20 @@ def plan(
 
     async def compute_changes() -> list[tuple[str, server_side_apply.Change]]:
         async with admin_client.client(state) as api:
-            return await dry_run.plan_changes(api, helm_commands.Helm(state.super_admin_kubeconfig), addons)
+            helm = helm_commands.Helm(state.super_admin_kubeconfig)
+            return await dry_run.plan_changes(api, helm, addons, kept)
 
     with translate_api_errors():
         return asyncio.run(compute_changes())
 
 
-def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: Progress) -> Result:
-    """Apply what is listed and remove what no longer is.
+def run(
+    addons: Sequence[sources.Addon],
+    state: states.ClusterState,
+    progress: Progress,
+    kept: Collection[str] = (),
+) -> Result:
+    """Apply what is listed and remove what no longer is, except the add-ons that `kept` names.
 
     Raises: errors.VerifyError naming the add-on, the object and the reason.
     """
@@ -86,7 +92,7 @@ def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: P
         async with admin_client.client(state) as api:
             return await _AddonReconciler(
                 api, helm_commands.Helm(state.super_admin_kubeconfig), addons, progress
-            ).reconcile_all()
+            ).reconcile_all(kept)
 
     with translate_api_errors():
         return asyncio.run(reconcile())
@@ -123,7 +129,7 @@ class _AddonReconciler:
         #: Objects created by any add-on. A shared namespace is deleted with the last add-on that uses it.
         self._owned_keys: set[objects.Key] = set()
 
-    async def reconcile_all(self) -> Result:
+    async def reconcile_all(self, kept: Collection[str] = ()) -> Result:
         records = await notes.read(self._api)
         self._owned_keys = {key for record in records.values() for key in record.objects}
         configured_names = {addon.name for addon in self._addons}
@@ -142,13 +148,15 @@ class _AddonReconciler:
                 ) from error
         # Prune last, because objects may have moved between add-ons.
         retained_keys = [key for _, new_record in applied_records for key in new_record.objects]
+        untouched_names = (records.keys() & set(kept)) - configured_names
+        retained_keys += [key for name in untouched_names for key in records[name].objects]
         for stored_record, new_record in applied_records:
             await self._prune_objects(
                 new_record.name, [key for key in stored_record.objects if key not in retained_keys]
             )
             if new_record != stored_record:
                 await notes.write(self._api, new_record)
-        for name in reversed([name for name in records if name not in configured_names]):
+        for name in reversed([name for name in records if name not in configured_names | untouched_names]):
             await self._uninstall_addon(records[name], retained_keys)
             await notes.delete_record(self._api, name)
         return Result(changes=tuple(self._changes), notes=tuple(self._warnings))

@@ -22,6 +22,7 @@ from control_plane.client import rest
 from kubeforge import errors, resources
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
+from kubeforge.inventory.features import network as network_features
 from kubeforge.stages.builtin_objects import (
     applying,
     creation_block,
@@ -206,7 +207,9 @@ async def _apply_objects(
             (await api.list(api_resources.STORAGE_CLASSES)).items
         ),
         has_default_snapshots=await snapshot_crds.has_other_default_class(api, DRIVER, node_storage.CLASS),
-        has_dns_without_pods=inventory.prefers_dns_pods and await _has_dns_without_pods(api),
+        has_dns_without_pods=inventory.prefers_dns_pods
+        and not _adds_calico(inventory)
+        and await _has_dns_without_pods(api),
     )
     changes: list[Change] = []
     directory = resources.path("templates/addons")
@@ -246,6 +249,12 @@ async def _apply_objects(
     unique_leftovers = {manifests.display_name(obj): obj for obj in leftovers}.values()
     leftovers = sorted(unique_leftovers, key=pruning.deletion_rank)
     return changes + await _remove_managed_objects(api, leftovers, dry_run=dry_run)
+
+
+def _adds_calico(inventory: model.Inventory) -> bool:
+    """Return whether the cluster is about to change to Calico, with which it gets DNS pods like a new one."""
+    is_adding = inventory.migration is not None and inventory.migration.phase == "add"
+    return is_adding and network_features.coexisting_plugin(inventory) == "calico"
 
 
 async def _has_dns_without_pods(api: rest.Client) -> bool:

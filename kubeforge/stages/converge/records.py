@@ -126,6 +126,22 @@ def _load_protocol_module() -> ModuleType:
     return module
 
 
+def call_program(
+    machine: model.Machine, known_hosts: Path, program: str, params: dict[str, Any], timeout: float
+) -> dict[str, Any]:
+    """Run one of the collection's programs without Ansible, and return its result.
+
+    Raises: ssh.Unreachable.
+    """
+    protocol = _load_protocol_module()
+    request = protocol.encode_request((program,), params, check=False)
+    python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
+    script = shlex.join([python, "-I", "-c", protocol.START])
+    with ssh.connect(machine, known_hosts) as client:
+        output = ssh.run_as_root(client, machine, script, f"{request.decode()}\n", timeout=timeout)
+    return protocol.parse_result(output) or {"failed": True, "msg": "it returned no result"}
+
+
 def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> str:
     """Return how the machine differs from its record or why that is unknown, or else an empty string."""
     protocol = _load_protocol_module()

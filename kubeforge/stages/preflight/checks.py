@@ -284,8 +284,10 @@ def _new_machine_problems(
                 f"{setting.path} belongs to an existing {setting.what}, and KubeForge needs to run "
                 "its own; use another machine, or move it away if it is unused"
             )
-    if machine in inventory.cluster and network_plugins.is_shadowed_by_cni_config(
-        inventory.settings, machine_facts.network
+    if (
+        machine in inventory.cluster
+        and not immutable_settings.changes_plugin(inventory)
+        and network_plugins.is_shadowed_by_cni_config(inventory.settings, machine_facts.network)
     ):
         yield (
             f"/etc/cni/net.d/{machine_facts.network} would put pods on a different network than the "

@@ -30,7 +30,8 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
         "cluster_domain": settings.cluster_domain,
         "datastore": settings.datastore,
     }
-    if plugin_error := network_plugins.plugin_change_error(settings, fact.network_plugin, fact.network):
+    plugin_error = network_plugins.plugin_change_error(settings, fact.network_plugin, fact.network)
+    if plugin_error and not changes_plugin(inventory):
         yield plugin_error
     overridden_flags = {name for flags in settings.component_flags.values() for name in flags}
     if inventory.migration and inventory.migration.kind == "service_cidr":
@@ -59,6 +60,11 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
                 f"not {desired_values[name]}, and cannot change it: "
                 f"{_REASONS[name]}; put {running_value} back into the inventory, or create a new cluster"
             )
+
+
+def changes_plugin(inventory: model.Inventory) -> bool:
+    """Return whether this is a step of a change of the CNI plugin, in which nodes may have either one."""
+    return inventory.migration is not None and inventory.migration.kind == network_plugins.SETTING
 
 
 def _moves_dns_service(inventory: model.Inventory, running_address: str) -> bool:

@@ -18,6 +18,7 @@ from typing import Any
 from kubeforge import errors
 from kubeforge.inventory import clouds, connection, members
 from kubeforge.inventory import model as inventories
+from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
@@ -99,7 +100,7 @@ def run(
             )
     is_new_cluster = len(missing_names) == len(inventory.machines)
     cluster += _plan_builtin_objects(inventory, state, is_new_cluster=is_new_cluster)
-    cluster += _plan_addons(configured_addons, state, is_new_cluster=is_new_cluster)
+    cluster += _plan_addons(inventory, configured_addons, state, is_new_cluster=is_new_cluster)
     machines = tuple(
         model.MachinePlan(name=name, items=tuple(items))
         for name, items in items_by_machine.items()
@@ -412,13 +413,17 @@ def _plan_builtin_objects(
 
 
 def _plan_addons(
-    configured_addons: tuple[sources.Addon, ...], state: states.ClusterState, *, is_new_cluster: bool
+    inventory: inventories.Inventory,
+    configured_addons: tuple[sources.Addon, ...],
+    state: states.ClusterState,
+    *,
+    is_new_cluster: bool,
 ) -> list[model.Item]:
     """Plan changes to the configured add-ons."""
     if is_new_cluster or not state.super_admin_kubeconfig.exists():
         return [model.Item(kind="add-on", text=f"install {addon.name}") for addon in configured_addons]
     try:
-        changes = addons.plan(configured_addons, state)
+        changes = addons.plan(configured_addons, state, network_features.plugin_addons_in_use(inventory))
     except errors.VerifyError as error:
         # Without add-ons, it is enough that `_plan_builtin_objects` reports the error.
         return (

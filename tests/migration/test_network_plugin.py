@@ -1,0 +1,119 @@
+"""The CNI plugin changes on an installed cluster under load, in all six directions.
+
+flannel's images are built with Go. Those of Calico and CoreDNS are pulled by podman, unless PLATFORM_SOURCES
+names a directory with `manifests/` and `images/`, as for `make test-platform`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import types
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.convergence import snapshots
+from tests.e2e.cluster import Object, eventually
+from tests.flannel import images as flannel_images
+from tests.migration.loaded_cluster import FLAG, PREFIX, LoadedCluster, running
+from tests.platform_stack.mirror import Mirror
+
+_MIRROR_PORT = 15000
+_SOURCES = Path(path).resolve() if (path := os.environ.get("PLATFORM_SOURCES")) else None
+_TRACES = {
+    "kubeforge": "kubeforge\\.1|10-kubeforge|kube-network\\.service",
+    "flannel": "flannel",
+    "calico": "cali",
+}
+#: It names the interfaces of all plugins.
+_NETWORK_MANAGER = "/etc/NetworkManager/conf.d/kubeforge-cni.conf"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadedCluster]:
+    directory = tmp_path_factory.mktemp("plugins")
+    images = (_SOURCES or directory) / "images"
+    images.mkdir(exist_ok=True)
+    registries = {"*": {"mirrors": [f"http://{PREFIX}.1:{_MIRROR_PORT}"], "fallback": False}}
+    with (
+        running(directory, registries=registries) as site,
+        contextlib.closing(Mirror(images, f"{PREFIX}.1", _MIRROR_PORT, pulls=not _SOURCES)),
+    ):
+        yield site
+
+
+@pytest.fixture(scope="module")
+def flannel(tmp_path_factory: pytest.TempPathFactory) -> Object:
+    """The settings that provide flannel's manifest and images."""
+    directory = tmp_path_factory.mktemp("flannel")
+    flannel_images.build(directory)
+    return {
+        "addons": [{"name": "flannel", "manifests": [str(directory / "kube-flannel.yml")]}],
+        "images": {"archives": [str(directory / name) for name in ("flannel.tar", "plugin.tar")]},
+    }
+
+
+def _snapshot(site: LoadedCluster) -> snapshots.Snapshot:
+    servers = types.SimpleNamespace(name=site.settings["name"], addresses=site.cluster.addresses)
+    return snapshots.of_machines(servers) | snapshots.of_api(site.cluster)
+
+
+def _traces(site: LoadedCluster, plugin: str) -> list[str]:
+    pattern = re.compile(rf"\b(?:{_TRACES[plugin]})|network-migration|cni0-migration|4244\b", re.IGNORECASE)
+    return [
+        key
+        for key, text in _snapshot(site).items()
+        # The built-in objects, and so the API, mention kube-network with any plugin.
+        if not key.endswith(_NETWORK_MANAGER) and not (plugin == "kubeforge" and key.startswith("api "))
+        if pattern.search(key) or pattern.search(text)
+    ]
+
+
+def _change(site: LoadedCluster, plugin: str, **settings: object) -> None:
+    network = site.settings["network"]
+    if plugin == "calico" and _SOURCES:
+        settings["addons"] = [{"name": "calico", "manifests": [str(_SOURCES / "manifests/calico.yaml")]}]
+    site.change(network=network | {"plugin": plugin}, **({"addons": None, "images": None} | settings))
+    plan = " ".join(site.cluster.kubeforge("plan", expect=2, seconds=600).stdout.split())
+    assert "network.plugin, step 4 of 4" in plan
+    assert ("will allow all traffic" in plan) == (plugin == "flannel")
+    assert FLAG in site.cluster.kubeforge("up", expect=4, seconds=600).stderr
+    with site.undisturbed(enforces_policies="flannel" not in (plugin, network["plugin"])):
+        site.up_killed_in_each_step(FLAG)
+    eventually(
+        lambda: _traces(site, network["plugin"]), lambda found: not found, seconds=120, what="no traces"
+    )
+
+
+@contextlib.contextmanager
+def _round_trip(site: LoadedCluster, mode: str) -> Iterator[None]:
+    site.change(network={"plugin": "kubeforge", "mode": mode})
+    site.up()
+    before = _snapshot(site)
+    yield
+    eventually(
+        lambda: list(snapshots.differences(before, _snapshot(site), snapshots.KEPT_BY_UP)),
+        lambda differences: not differences,
+        seconds=120,
+        what="the same cluster as before",
+    )
+
+
+def test_calico_and_back_with_policies_enforced(site: LoadedCluster) -> None:
+    with _round_trip(site, "vxlan"):
+        _change(site, "calico")
+        _change(site, "kubeforge")
+
+
+@pytest.mark.parametrize(
+    ("mode", "order"), [("vxlan", ("flannel", "calico")), ("routes", ("calico", "flannel"))]
+)
+def test_round_trip_through_flannel(
+    site: LoadedCluster, flannel: Object, mode: str, order: tuple[str, ...]
+) -> None:
+    with _round_trip(site, mode):
+        for plugin in (*order, "kubeforge"):
+            _change(site, plugin, **(flannel if plugin == "flannel" else {}))

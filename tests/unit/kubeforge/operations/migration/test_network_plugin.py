@@ -1,0 +1,141 @@
+"""Which inventories, addresses and refusals a change of the CNI plugin has."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kubeforge import errors
+from kubeforge.config import network_plugins
+from kubeforge.inventory import model
+from kubeforge.inventory.features import network as network_features
+from kubeforge.inventory.features import table
+from kubeforge.operations.migration import interface, kinds, schedule
+from kubeforge.operations.migration import network_plugin_addresses as addresses
+from kubeforge.stages.converge import firewall
+from kubeforge.stages.preflight import facts, immutable_settings
+from tests.unit.kubeforge.operations.migration.sites import load_inventory
+
+KIND = kinds.KINDS["network.plugin"]
+
+
+def _facts(plugin: str) -> facts.Facts:
+    return msgspec.structs.replace(facts.parse(""), network_plugin=plugin)
+
+
+def _inventories(wanted: model.Inventory, old: str) -> list[model.Inventory]:
+    change = interface.Change(kind=KIND.name, old={KIND.name: old}, new=KIND.wanted(wanted))
+    return [scheduled.inventory(wanted) for scheduled in schedule.all_steps([change], wanted)]
+
+
+def _node(number: int, **annotations: str) -> dict:
+    return {
+        "metadata": {"name": f"n{number}", "annotations": annotations},
+        "spec": {"podCIDR": f"10.244.{number}.0/24"},
+        "status": {"addresses": [{"type": "InternalIP", "address": f"192.0.2.{number}"}]},
+    }
+
+
+@pytest.mark.parametrize(
+    ("runs", "wanted", "is_migration"),
+    [
+        (["kubeforge", ""], "calico", True),
+        (["calico"], "flannel", True),
+        (["flannel"], "kubeforge", True),
+        (["cilium"], "calico", False),
+        (["calico"], "cilium", False),
+        (["none"], "flannel", False),
+        (["flannel"], "none", False),
+        (["flannel", "calico"], "kubeforge", False),
+    ],
+)
+def test_only_three_plugins_take_part(
+    tmp_path: Path, runs: list[str], wanted: str, is_migration: bool
+) -> None:
+    inventory = load_inventory(tmp_path, network={"plugin": wanted})
+    running = KIND.running(inventory, {str(number): _facts(name) for number, name in enumerate(runs)})
+    assert running == ({KIND.name: runs[0]} if is_migration else None)
+
+
+def test_refusal_names_the_possible_changes(tmp_path: Path) -> None:
+    settings = load_inventory(tmp_path, network={"plugin": "cilium"}).settings
+    assert "only between kubeforge, flannel and calico" in network_plugins.plugin_change_error(
+        settings, "calico", ""
+    )
+
+
+def test_nodes_may_have_either_plugin_only_during_the_change(tmp_path: Path) -> None:
+    wanted = load_inventory(tmp_path, network={"plugin": "calico"})
+    assert list(immutable_settings.find_problems(wanted, _facts("flannel")))
+    for inventory in _inventories(wanted, "flannel"):
+        assert not list(immutable_settings.find_problems(inventory, _facts("flannel")))
+
+
+def test_old_addon_is_neither_applied_nor_uninstalled_before_the_last_step(tmp_path: Path) -> None:
+    others = [{"name": "shop", "manifests": ["shop.yml"]}]
+    first, *_, last = _inventories(
+        load_inventory(tmp_path, network={"plugin": "calico"}, addons=others), "flannel"
+    )
+    assert [addon.name for addon in first.settings.addons] == ["shop"]
+    assert network_features.plugin_addons_in_use(first) == {"flannel", "calico"}
+    assert [addon.name for addon in last.settings.addons] == ["calico", "shop"]
+    assert network_features.plugin_addons_in_use(last) == {"calico"}
+
+
+def test_old_addon_must_leave_the_inventory(tmp_path: Path) -> None:
+    wanted = load_inventory(tmp_path, addons=[{"name": "flannel", "manifests": ["kube-flannel.yml"]}])
+    with pytest.raises(errors.ConfigError, match="addons still lists flannel"):
+        _inventories(wanted, "flannel")
+
+
+def test_nodes_are_prepared_for_the_new_plugin_first(tmp_path: Path) -> None:
+    first = _inventories(load_inventory(tmp_path), "flannel")[0]
+    assert "kube-network" in table.units_on(first, first.workers[0])
+    first, *_, last = _inventories(load_inventory(tmp_path, network={"plugin": "calico"}), "kubeforge")
+    assert "179" in [rule.ports for rule in firewall.machine_firewall_rules(first, first.workers[0])]
+    assert "kube-network" not in table.units_on(last, last.workers[0])
+
+
+def test_encryption_waits_until_all_nodes_have_the_built_in_network(tmp_path: Path) -> None:
+    for inventory in _inventories(load_inventory(tmp_path, network={"encryption": "wireguard"}), "calico"):
+        assert inventory.settings.network.encryption == "none"
+
+
+def test_dns_pods_come_before_calico_and_go_after_it(tmp_path: Path) -> None:
+    to_calico = _inventories(load_inventory(tmp_path, network={"plugin": "calico"}), "kubeforge")
+    assert all(inventory.prefers_dns_pods for inventory in to_calico)
+    first, *_, last = _inventories(load_inventory(tmp_path), "calico")
+    assert (first.prefers_dns_pods, last.prefers_dns_pods) == (True, False)
+
+
+def test_calicos_blocks_are_routed_to_their_nodes_unless_another_node_needs_them() -> None:
+    blocks = {"10.244.9.0/26": "n1", "10.244.2.64/26": "n1", "10.244.2.0/26": "n2", "10.244.8.0/26": ""}
+    nodes = [_node(1, **{"projectcalico.org/IPv4VXLANTunnelAddr": "10.244.2.64"})]
+    nodes += [_node(2, **{"projectcalico.org/IPv4VXLANTunnelAddr": "10.244.2.0"})]
+    plan = addresses.plan_with_calico(nodes, blocks, 26)
+    assert [node.ranges for node in plan.nodes.values()] == [
+        ("10.244.1.0/24", "10.244.9.0/26"),
+        ("10.244.2.0/24",),
+    ]
+    assert [block for block, node in plan.new_blocks.items() if node == "n2"] == [
+        "10.244.2.128/26",
+        "10.244.2.192/26",
+    ]
+    assert plan.reserved == ("10.244.1.0/32", "10.244.2.0/32", "10.244.2.64/26")
+    assert [bool(plan.misplaced_tunnels(node)) for node in nodes] == [True, False]
+
+    misplaced = ["10.244.2.65", "10.244.2.1", "10.244.8.1", "10.244.1.0"]
+    pods = [
+        {"spec": {"nodeName": "n1"}, "status": {"podIP": ip}}
+        for ip in (*misplaced, "10.244.9.0", "10.244.1.7")
+    ]
+    pods += [{"spec": {"nodeName": "n1", "hostNetwork": True}, "status": {"podIP": "192.0.2.1"}}]
+    assert [pod["status"]["podIP"] for pod in plan.misplaced_pods(pods)] == misplaced
+
+
+def test_node_needs_a_block_of_its_own() -> None:
+    nodes = [_node(1), _node(2)]
+    assert addresses.plan_with_calico(nodes, {}, 22).nodes_without_blocks == ("n1", "n2")
+    assert addresses.plan_with_calico(nodes, {"10.244.2.0/24": "n1"}, 24).nodes_without_blocks == ("n2",)
