@@ -151,9 +151,13 @@ SECTIONS = (
             "pod_cidr": (
                 "The pod network. For [dual-stack](networking.md#dual-stack), list both "
                 "families in either order: `10.244.0.0/16,fd00:10:244::/56`. "
-                "[IPv6-only](networking.md#ipv6-only) is also supported."
+                "[IPv6-only](networking.md#ipv6-only) is also supported. "
+                "It [can change later](migrations.md#the-pod-cidr)."
             ),
-            "node_cidr_mask_size": "The prefix length of each node's range in the pod network.",
+            "node_cidr_mask_size": (
+                "The prefix length of each node's range in the pod network. A new value reaches existing "
+                "nodes only in a [migration](migrations.md#the-pod-cidr)."
+            ),
             "node_cidr_mask_size_ipv6": "The prefix length of each node's range in the IPv6 pod network.",
             "extra_service_cidrs": (
                 "Further ranges for Services, which you can add to a running cluster; see "

@@ -2,19 +2,54 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import contextlib
+import ipaddress
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 WIREGUARD_KEY = "kubeforge.io/wireguard-public-key"
 """The annotation with a node's WireGuard public key."""
 IPSEC = "kubeforge.io/ipsec"
 """The annotation that is "true" on nodes with IPsec enabled."""
+PREVIOUS_POD_CIDR = "node-restriction.kubernetes.io/kubeforge-previous-pod-cidr-"
+"""The prefix of the labels with ranges in which a node still has pods, after it was given another podCIDR.
+
+Other nodes route these ranges to it. A kubelet could set an annotation, but cannot set these labels.
+"""
 
 
 def pod_cidrs(node: Mapping[str, Any]) -> tuple[str, ...]:
     """Returns ``podCIDRs``, or ``podCIDR`` if a single-stack client set only that."""
     spec = node.get("spec") or {}
     return tuple(spec.get("podCIDRs") or ([spec["podCIDR"]] if spec.get("podCIDR") else ()))
+
+
+def previous_pod_cidrs(node: Mapping[str, Any]) -> tuple[str, ...]:
+    """Returns the ranges in the ``PREVIOUS_POD_CIDR`` labels. Invalid ones cannot be routed."""
+    cidrs = []
+    for key, value in sorted(((node.get("metadata") or {}).get("labels") or {}).items()):
+        if key.startswith(PREVIOUS_POD_CIDR):
+            with contextlib.suppress(ValueError):
+                cidrs.append(str(ipaddress.ip_network(value.replace("-", ":").replace("_", "/"))))
+    return tuple(cidrs)
+
+
+def previous_pod_cidr_labels(cidrs: Iterable[str]) -> dict[str, str]:
+    """Returns the labels for these ranges. A label's value can contain neither a colon nor a slash."""
+    return {
+        f"{PREVIOUS_POD_CIDR}{number}": ipaddress.ip_network(cidr)
+        .exploded.replace(":", "-")
+        .replace("/", "_")
+        for number, cidr in enumerate(cidrs)
+    }
+
+
+def routed_pod_cidrs(node: Mapping[str, Any]) -> tuple[str, ...]:
+    """Returns all ranges in which the node's pods may have addresses, possibly several of one family."""
+    current = pod_cidrs(node)
+    versions = {":" in cidr for cidr in current}
+    previous = (cidr for cidr in previous_pod_cidrs(node) if (":" in cidr) in versions)
+    return tuple(dict.fromkeys((*current, *previous)))
 
 
 def internal_ips(node: Mapping[str, Any]) -> tuple[str, ...]:

@@ -46,6 +46,12 @@ def plan(
     limit: scope.Limit = None,
     full: scope.Full = False,
     verbose: scope.Verbose = False,
+    allow_pod_restarts: Annotated[
+        bool,
+        typer.Option(
+            "--allow-pod-restarts", help="Also show the steps that give existing nodes a new CIDR mask size."
+        ),
+    ] = False,
 ) -> None:
     """Show what `up` would change on each machine. Exits with 0 if there is nothing to do, otherwise with
     2."""
@@ -67,7 +73,12 @@ def plan(
     with signals.interrupt_on_signals():
         try:
             result = migration.run(
-                cluster_inventory, state, datetime.datetime.now(datetime.UTC), view.step, scope=run_scope
+                cluster_inventory,
+                state,
+                datetime.datetime.now(datetime.UTC),
+                view.step,
+                scope=run_scope,
+                allows_pod_restarts=allow_pod_restarts,
             )
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
         finally:

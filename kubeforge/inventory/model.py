@@ -107,6 +107,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     migration: Migration | None = None
     is_api_moving: bool = False
     """Whether `settings.api` comes from a migration, and so need not fit the machines."""
+    allows_pod_restarts: bool = False
+    """Whether a new node CIDR mask size also applies to existing nodes, which is a migration."""
 
     def coexisting_values(self, kind: str) -> Mapping[str, str]:
         """Return the values that have to work beside the settings during a migration of this kind."""

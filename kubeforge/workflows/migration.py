@@ -52,7 +52,8 @@ def run(
         _check_options(steps, context, stages, Consent.ANY if is_allowed else consent)
         follow_ups += _run_steps(context, inventory, steps)
     try:
-        outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+        allowed = msgspec.structs.replace(inventory, allows_pod_restarts=consent is Consent.ANY)
+        outcome = control_plane_replacement.run(context, allowed, load, stages, packages=packages)
     except kinds.MigrationNeeded as needed:
         steps = schedule.all_steps(needed.changes, inventory)
         # An admin host that has only just fetched the state has kubeconfigs for the API's future address.

@@ -28,15 +28,17 @@ base_needs: "{{ ['/proc/sys/net/bridge'] + kubeforge_kernel_modules | map('regex
 kubeforge_kubelet_sysctls: {vm.overcommit_memory: 1, vm.panic_on_oom: 0, kernel.panic: 10, kernel.panic_on_oops: 1}
 base_own_kernel_sysctls: "{{ kubeforge_kubelet_sysctls if inventory_hostname in groups.cluster else {} }}"
 base_service_sysctls: "{{ kubeforge_own_features | selectattr('sysctls', 'defined') | map(attribute='sysctls') | flatten }}"
+# While pod_cidr changes, pods have addresses in the old and in the new one.
+kubeforge_pod_networks: "{{ kubeforge_coexisting_pod_cidrs | default(kubeforge_pod_cidr) }}"
 base_firewall_rules: "{{ kubeforge_firewall_rules if kubeforge_manage_firewall else [] }}"
 base_firewall_groups:
   machines: "{{ kubeforge_machine_sources }}"
   control: "{{ kubeforge_control_plane_sources }}"
   routers: "{{ kubeforge_router_sources }}"
-  pods: "{{ kubeforge_pod_cidr.split(',') }}"
+  pods: "{{ kubeforge_pod_networks.split(',') }}"
 base_firewall_pods: >-
-  {{ kubeforge_pod_cidr if kubeforge_manage_firewall and inventory_hostname in groups.cluster else '' }}
-base_firewall_without_metadata: "{{ kubeforge_pod_cidr if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
+  {{ kubeforge_pod_networks if kubeforge_manage_firewall and inventory_hostname in groups.cluster else '' }}
+base_firewall_without_metadata: "{{ kubeforge_pod_networks if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
 base_volume_packages: "{{ kubeforge_volume_packages | default([]) if inventory_hostname in groups.cluster else [] }}"
 base_apt_proxy: "{{ kubeforge_apt_proxy | default({}) }}"
 base_units: "{{ kubeforge_units + kubeforge_announcer_units + ['kube-network-bird', 'kubeforge-firewall'] }}"
@@ -168,7 +170,7 @@ cluster_dns_node_name: "{{ kubeforge_node_name }}"
 cluster_dns_address: "{{ kubeforge_address }}"
 cluster_dns_cluster_domain: "{{ kubeforge_cluster_domain }}"
 cluster_dns_service_address: "{{ kubeforge_dns_address }}"
-cluster_dns_cluster_cidr: "{{ kubeforge_pod_cidr }}"
+cluster_dns_cluster_cidr: "{{ kubeforge_pod_networks }}"
 cluster_dns_log_verbosity: "{{ kubeforge_log_verbosity }}"
 cluster_dns_extra_flags: "{{ kubeforge_flags['cluster-dns'] | default({}) }}"
 
@@ -276,7 +278,7 @@ log_shipper_extra_flags: "{{ kubeforge_flags['log-shipper'] | default({}) }}"
 kube_network_files: "{{ kubeforge_own_files }}"
 kube_network_cni_bin_dir: /opt/cni/bin
 kube_network_node_name: "{{ kubeforge_node_name }}"
-kube_network_cluster_cidr: "{{ kubeforge_pod_cidr }}"
+kube_network_cluster_cidr: "{{ kubeforge_pod_networks }}"
 kube_network_bgp: "{{ kubeforge_bgp | default({}) }}"
 kube_network_load_balancer_addresses: "{{ kubeforge_load_balancer_addresses | default([]) }}"
 kube_network_load_balancer_interface: "{{ kubeforge_load_balancer_interface | default('') }}"

@@ -235,7 +235,7 @@ EXEMPT = {
     "upstream.": "They need upstream's binaries; `make test-upstream` switches to them and back.",
     "extra_service_cidrs": "A removed range stays while Services have addresses in it; see tests/migration.",
     "api.host": "tests/migration changes the API's address.",
-    "node_cidr_mask_size": "Nodes keep their ranges, so it cannot be changed on a running cluster.",
+    "node_cidr_mask_size": "It reaches existing nodes only in a migration; see tests/migration.",
     "cgroup_driver": "Running pods stay in their cgroups, so it cannot be changed with a workload.",
     "container_runtime.endpoint": "Running pods cannot move to another runtime.",
     "network.encryption": "The kernel needs WireGuard or ESP; see `make test-emulated`.",

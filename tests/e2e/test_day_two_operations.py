@@ -23,18 +23,26 @@ def test_second_up_is_no_op_and_plan_reports_no_changes(cluster: Cluster) -> Non
     assert "found nothing destructive" in planned and "Nothing to do" in planned, planned
 
 
-def test_up_rejects_changes_to_immutable_settings(cluster: Cluster) -> None:
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"pod_cidr": "10.1.0.0/16"}, "pod_cidr from 10.244.0.0/16 to 10.1.0.0/16 restarts pods"),
+        ({"cluster_domain": "shop.example"}, "runs with cluster_domain: cluster.local, not shop.example"),
+    ],
+)
+def test_up_rejects_changes_to_immutable_settings(
+    cluster: Cluster, settings: dict[str, str], message: str
+) -> None:
     original = cluster.inventory.read_text()
     changed = yaml.safe_load(original)
-    changed["all"]["vars"]["kubeforge"] |= {"pod_cidr": "10.1.0.0/16", "cluster_domain": "shop.example"}
+    changed["all"]["vars"]["kubeforge"] |= settings
     cluster.inventory.write_text(yaml.safe_dump(changed))
     try:
         rejected = cluster.kubeforge("up", seconds=120, expect=None)
     finally:
         cluster.inventory.write_text(original)
     assert rejected.returncode == errors.MachineError.exit_code
-    assert "runs with pod_cidr: 10.244.0.0/16, not 10.1.0.0/16" in rejected.stdout + rejected.stderr
-    assert "runs with cluster_domain: cluster.local, not shop.example" in rejected.stdout + rejected.stderr
+    assert message in rejected.stdout + rejected.stderr
 
 
 def test_drift_and_stopped_services_are_shown_and_repaired(cluster: Cluster) -> None:

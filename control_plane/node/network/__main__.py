@@ -41,7 +41,7 @@ FLAG_SET = FlagSet(
     (
         Flag("kubeconfig", "string", "", "path to the kubeconfig"),
         Flag("hostname-override", "string", "", "name of this node (default: the host name)"),
-        Flag("cluster-cidr", "strings", (), "pod CIDRs, one for each IP family"),
+        Flag("cluster-cidr", "strings", (), "pod CIDRs; an IP family has two while its CIDR changes"),
         Flag("mode", "string", "routes", '"routes" (nodes on one link), "vxlan" or "none"'),
         Flag("mtu", "int", 0, "MTU of pods (default: the node interface's MTU minus the tunnel's overhead)"),
         Flag("vxlan-port", "int", pod_routes.VXLAN_PORT, "UDP port of VXLAN, the same on all nodes"),
@@ -94,13 +94,11 @@ def settings_from_flags(values: Values, bgp_settings: bgp_speaker.Settings | Non
     """
     cidrs = values.get_string_list("cluster-cidr")
     try:
-        versions = [ipaddress.ip_network(cidr).version for cidr in cidrs]
+        networks = [ipaddress.ip_network(cidr) for cidr in cidrs]
     except ValueError as error:
         raise UsageError(f"--cluster-cidr: {error}") from error
-    if not cidrs or len(versions) != len(set(versions)):
-        raise UsageError(
-            f"--cluster-cidr: {','.join(cidrs)!r} must be one network, or one for each IP family"
-        )
+    if not networks:
+        raise UsageError("--cluster-cidr must have at least one network")
     if values.get_string("mode") not in ("routes", "vxlan", "none"):
         raise UsageError(f"--mode must be 'routes', 'vxlan' or 'none', not {values.get_string('mode')!r}")
     if values.get_string("encryption") not in ("none", "wireguard", "ipsec"):
@@ -225,15 +223,6 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             active_encryption = encryptions.pop(values.get_string("encryption"), None)
             for encryption in encryptions.values():
                 await encryption.remove()
-            agent = NetworkAgent(
-                informers,
-                settings,
-                clock,
-                may_start_pods,
-                active_encryption,
-            )
-            checks["network"] = lambda: agent.not_ready_reason
-            workers.append(("network", agent.run))
             sandboxes = f"{values.get_string('cni-cache-dir')}/results"
             workers.append(("host-ports", HostPorts(sandboxes, values.get_string("cni-bin-dir"), clock).run))
             recorder = EventRecorder(client, "kube-network", host=settings.node_name, clock=clock)
@@ -245,10 +234,18 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 in_force=may_start_pods,
                 sandboxes=sandboxes,
                 recorder=recorder,
-                families=tuple(
-                    families.IPV6 if ":" in cidr else families.IPV4 for cidr in settings.cluster_cidrs
-                ),
+                families=tuple(dict.fromkeys(map(families.family_of, settings.cluster_cidrs))),
             )
+            agent = NetworkAgent(
+                informers,
+                settings,
+                clock,
+                may_start_pods,
+                active_encryption,
+                enforcer.isolates_new_pods,
+            )
+            checks["network"] = lambda: agent.not_ready_reason
+            workers.append(("network", agent.run))
             checks["network-policies"] = lambda: enforcer.not_ready_reason
             workers.append(("network-policies", enforcer.run))
         if announcer_config is not None:

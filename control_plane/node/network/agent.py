@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -21,6 +22,7 @@ from control_plane.component_base import subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
 from control_plane.node.network import (
+    addresses,
     cni_configuration,
     cni_file,
     ipsec,
@@ -37,6 +39,7 @@ log = logging.getLogger(__name__)
 
 _RESYNC = 30.0
 _GUARD_SECONDS = 10.0
+_ISOLATION_POLL_SECONDS = 1.0
 CONFIG_NAME = "10-kubeforge.conflist"
 
 
@@ -69,7 +72,9 @@ class NetworkAgent:
         clock: Clock,
         may_start_pods: asyncio.Event,
         encrypted: wireguard.Encryption | None = None,
+        isolates_new_pods: Callable[[Sequence[str]], bool] = lambda cidrs: True,
     ) -> None:
+        self._isolates_new_pods = isolates_new_pods
         self._settings = settings
         self._encryption = encrypted
         self._may_start_pods = may_start_pods
@@ -102,7 +107,7 @@ class NetworkAgent:
 
     def _on_update(self, old: Object, new: Object) -> None:
         getters = (
-            node_addresses.pod_cidrs,
+            node_addresses.routed_pod_cidrs,
             node_addresses.internal_ips,
             wireguard.public_key,
             ipsec.is_enabled,
@@ -113,7 +118,7 @@ class NetworkAgent:
     async def reconcile(self, _: str) -> float | None:
         settings = self._settings
         local_node = self._node_informer.lister.get(settings.node_name)
-        cidrs = node_addresses.pod_cidrs(local_node) if local_node is not None else ()
+        cidrs = node_addresses.routed_pod_cidrs(local_node) if local_node is not None else ()
         address = pod_routes.internal_ip(local_node) if local_node is not None else ""
         if not cidrs or not address:
             self.not_ready_reason = f"node {settings.node_name} has no pod CIDR yet"
@@ -136,7 +141,7 @@ class NetworkAgent:
                 encrypted_routes = await self._encryption.ensure_tunnels(
                     cidrs, mtu, self._node_informer.lister.list()
                 )
-            await self._write_cni_config(cni_configuration.cni_config(cidrs, mtu))
+            await self._configure_bridge(links, local_node or {}, mtu)
             # Last, since a peer that cannot be reached must not keep this node's own pods from starting.
             targets = pod_routes.pod_cidr_peers(
                 self._node_informer.lister.list(), settings.node_name, settings.mode
@@ -153,11 +158,26 @@ class NetworkAgent:
                 await _sync_routes(
                     pod_routes.desired_routes(family_peers, settings.mode) | family_routes, ipv6=ipv6
                 )
+            # The CNI plugin may have changed the bridge, and a tunnel may have been recreated.
+            links = await vxlan.run_ip_command_json("address", "show")
+            await addresses.remove_stale(links, cidrs)
         except (subprocesses.CommandError, OSError) as error:
             self.not_ready_reason = str(error)
             raise TimeoutError(f"the network is not set up: {error}") from error
         self.not_ready_reason = ""
         return _RESYNC
+
+    async def _configure_bridge(self, links: list[Object], node: Object, mtu: int) -> None:
+        """Has new pods use the node's podCIDRs, while older ones keep their gateway in a previous range."""
+        cidrs = node_addresses.pod_cidrs(node)
+        previous_cidrs = node_addresses.routed_pod_cidrs(node)[len(cidrs) :]
+        if previous_cidrs and not self._isolates_new_pods(cidrs):
+            self._controller.queue.add_after("sync", _ISOLATION_POLL_SECONDS)
+            return
+        has_old_pods = addresses.bridge_serves_any(links, previous_cidrs)
+        await self._write_cni_config(cni_configuration.cni_config(cidrs, mtu, sets_gateways=not has_old_pods))
+        if has_old_pods:
+            await addresses.add_gateways(cidrs)
 
     async def _write_cni_config(self, config: bytes) -> None:
         if not self._cni_config_file.path.exists():

@@ -102,7 +102,7 @@ def render_config(
     settings: Configuration, node: Object, addresses: Iterable[str], *, proxy_works: bool
 ) -> str:
     """Renders BIRD's configuration. ``addresses`` are the LoadBalancer IPs to announce."""
-    pods = node_addresses.pod_cidrs(node) if "pods" in settings.announce else ()
+    pods = node_addresses.routed_pod_cidrs(node) if "pods" in settings.announce else ()
     networks = [str(ipaddress.ip_network(address)) for address in addresses]
     attributes = "" if proxy_works else f" {{ bgp_med = {LAST_RESORT}; }}"
     lines = [*(f"route {cidr} unreachable;" for cidr in pods)]

@@ -86,7 +86,11 @@ class Speaker:
         """Triggers a sync for relevant changes to this node, ignoring heartbeats."""
         if meta.name_of(versions[-1]) != self._settings.node_name:
             return
-        getters = (node_addresses.pod_cidrs, node_addresses.internal_ips, vrrp.accepts_load_balancer_traffic)
+        getters = (
+            node_addresses.routed_pod_cidrs,
+            node_addresses.internal_ips,
+            vrrp.accepts_load_balancer_traffic,
+        )
         if len(versions) == 1 or any(getter(versions[0]) != getter(versions[1]) for getter in getters):
             self._enqueue_sync()
 

@@ -15,8 +15,11 @@ NETWORK_NAME = "kubeforge"
 PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True}
 
 
-def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
-    """The network configuration list that the container runtime reads: pods get an address of each range."""
+def cni_config(cidrs: Sequence[str], mtu: int, *, sets_gateways: bool = True) -> bytes:
+    """The network configuration list that the container runtime reads: pods get an address of each range.
+
+    With ``sets_gateways``, the plugin gives the bridge its addresses, and removes those of other ranges.
+    """
     config = {
         "cniVersion": CNI_VERSION,
         "name": NETWORK_NAME,
@@ -24,7 +27,7 @@ def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
             {
                 "type": "bridge",
                 "bridge": BRIDGE,
-                "isGateway": True,
+                "isGateway": sets_gateways,
                 # The bridge follows when the node gets another podCIDR, as after a restore.
                 "forceAddress": True,
                 "hairpinMode": True,

@@ -59,7 +59,7 @@ def ipsec_peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
         if name_of(node) != own_name
         and is_enabled(node)
         and (address := pod_routes.internal_ip(node))
-        and (cidrs := node_addresses.pod_cidrs(node))
+        and (cidrs := node_addresses.routed_pod_cidrs(node))
     )
 
 

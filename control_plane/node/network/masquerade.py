@@ -8,7 +8,6 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable, Sequence
 
-from control_plane.api import node_addresses
 from control_plane.api.address_ranges import AddressRange
 from control_plane.api.meta import Object
 from control_plane.node.network.cni_configuration import BRIDGE
@@ -50,12 +49,9 @@ def render_ruleset(
     rules = []
     for pod_cidr in own_cidrs:
         family, multicast_cidr = ("ip6", "ff00::/8") if ":" in pod_cidr else ("ip", "224.0.0.0/4")
-        cluster_cidr = (
-            node_addresses.first_address_of_family(tuple(cluster_cidrs), ipv6=":" in pod_cidr) or pod_cidr
-        )
-        egress_match = (
-            f'{family} daddr != {cluster_cidr} {family} daddr != {multicast_cidr} oifname != "{BRIDGE}"'
-        )
+        internal_cidrs = [cidr for cidr in cluster_cidrs if (":" in cidr) == (":" in pod_cidr)] or [pod_cidr]
+        exclusions = " ".join(f"{family} daddr != {cidr}" for cidr in (*internal_cidrs, multicast_cidr))
+        egress_match = f'{exclusions} oifname != "{BRIDGE}"'
         rules += [
             f"    {family} saddr {pod_cidr} {egress_match} "
             f"rt {family} nexthop {network} snat {family} to {address}"

@@ -28,7 +28,11 @@ def _strip_node(node: Object) -> Object:
     return {
         "metadata": {
             **{key: meta.get(key) for key in ("name", "uid", "resourceVersion", "deletionTimestamp")},
-            "labels": {key: value for key, value in (meta.get("labels") or {}).items() if key == EXCLUDED},
+            "labels": {
+                key: value
+                for key, value in (meta.get("labels") or {}).items()
+                if key == EXCLUDED or key.startswith(node_addresses.PREVIOUS_POD_CIDR)
+            },
             "annotations": {
                 name: value
                 for name, value in annotations_of(node).items()

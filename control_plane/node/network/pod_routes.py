@@ -67,7 +67,7 @@ def pod_cidr_peers(nodes: Iterable[Object], own_name: str, mode: str) -> tuple[P
         if name_of(node) == own_name:
             continue
         addresses = node_addresses.internal_ips(node)
-        for cidr in node_addresses.pod_cidrs(node):
+        for cidr in node_addresses.routed_pod_cidrs(node):
             family_address = node_addresses.first_address_of_family(addresses, ipv6=":" in cidr)
             address = internal_ip(node) if mode == "vxlan" else family_address
             if address:

@@ -78,7 +78,11 @@ def peers_from_nodes(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]
     """Returns the other nodes with a key, sorted by name. A node with a duplicate key is skipped."""
     by_key: dict[str, Peer] = {}
     for node in sorted(nodes, key=name_of):
-        key, address, cidrs = public_key(node), pod_routes.internal_ip(node), node_addresses.pod_cidrs(node)
+        key, address, cidrs = (
+            public_key(node),
+            pod_routes.internal_ip(node),
+            node_addresses.routed_pod_cidrs(node),
+        )
         if name_of(node) != own_name and key and address and cidrs:
             by_key.setdefault(key, Peer(key, address, cidrs))
     return tuple(by_key.values())

@@ -112,6 +112,7 @@ def plan_adaptation(
         authority=(state.pki_dir / "ca.crt").read_text(),
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
+        all_pod_cidrs=settings.pod_cidr.all_networks,
         service_cidr=settings.service_cidr.first,
         keys=given if keeps_old_keys and given else managed_keys,
         custom_encryption=has_custom_encryption,

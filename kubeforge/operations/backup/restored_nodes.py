@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 
+from control_plane.api import node_addresses
 from control_plane.api.meta import Object
 from kubeforge.config import families
 
@@ -25,11 +26,33 @@ def to_stored_form(live: Object) -> Object:
     return {"apiVersion": "v1", "kind": "Node", **live, "metadata": metadata}
 
 
-def restore_for_same_cluster(saved: Object, live: Object | None) -> Object:
-    """Return the saved Node, with another podCIDR if the machine has joined again since."""
+def restore_for_same_cluster(
+    saved: Object, live: Object | None, pod_cidrs: Sequence[families.Network] = ()
+) -> Object:
+    """Return the saved Node, with another podCIDR if the machine has been given one since.
+
+    If only the backup is known, ranges outside `pod_cidrs` are dropped, so that the node gets new ones.
+    """
+    saved = _without_previous_ranges(saved)
+    if pod_cidrs and not all(
+        any(_is_cidr_within(text, cidr) for cidr in pod_cidrs) for text in node_addresses.pod_cidrs(saved)
+    ):
+        saved = {
+            **saved,
+            "spec": {name: value for name, value in saved["spec"].items() if name not in _CIDRS},
+        }
     live_cidrs = {name: live["spec"][name] for name in _CIDRS if name in live["spec"]} if live else {}
     spec = saved.get("spec") or {}
     return saved if live_cidrs.items() <= spec.items() else {**saved, "spec": spec | live_cidrs}
+
+
+def _without_previous_ranges(saved: Object) -> Object:
+    """A backup from the middle of a change of the pod CIDR lists ranges that other nodes may have by now."""
+    labels = saved["metadata"].get("labels") or {}
+    kept = {
+        key: value for key, value in labels.items() if not key.startswith(node_addresses.PREVIOUS_POD_CIDR)
+    }
+    return saved if kept == labels else {**saved, "metadata": {**saved["metadata"], "labels": kept}}
 
 
 def restore_for_other_cluster(
@@ -39,7 +62,7 @@ def restore_for_other_cluster(
 
     `live` is its Node before the restore and `taints` are the inventory's; either is None if unknown.
     """
-    metadata, spec = dict(saved["metadata"]), saved.get("spec") or {}
+    metadata, spec = dict(_without_previous_ranges(saved)["metadata"]), saved.get("spec") or {}
     if labels := metadata.get("labels"):
         metadata["labels"] = {
             key: value for key, value in labels.items() if not key.startswith(_ROLE_TAINT_PREFIX)

@@ -59,6 +59,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     live: Mapping[str, Object] = {}
     taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
     custom_encryption: bool = False
+    all_pod_cidrs: tuple[families.Network, ...] = ()
 
     def encrypt(self, original: Entry, key: str, plaintext: bytes) -> bytes:
         """Encrypt a changed object. With a custom configuration, it keeps the key of `original`."""
@@ -241,7 +242,7 @@ class _Adapter:
             return None
         self.restored_nodes.add(name)
         if not self.is_other_cluster:
-            return nodes.restore_for_same_cluster(node, target.live.get(name))
+            return nodes.restore_for_same_cluster(node, target.live.get(name), target.all_pod_cidrs)
         new_obj = nodes.restore_for_other_cluster(
             node, target.live.get(name), target.taints.get(name), target.pod_cidr
         )

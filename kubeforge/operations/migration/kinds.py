@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.migration import api_address, interface, network_plugin, service_cidr
+from kubeforge.operations.migration import api_address, interface, network_plugin, pod_cidr, service_cidr
 from kubeforge.stages.preflight import facts, ownership
 from kubeforge.state import identity
 from kubeforge.state import local as states
@@ -15,6 +15,7 @@ KINDS: dict[str, interface.Kind] = {
     kind.name: kind
     for kind in (
         api_address.ApiAddress(),
+        pod_cidr.PodCidr(),
         service_cidr.ServiceCidr(),
         network_plugin.NetworkPlugin(),
     )

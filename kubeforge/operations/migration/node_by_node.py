@@ -59,7 +59,8 @@ class NodeChange(msgspec.Struct, frozen=True, kw_only=True):
     """What happens to each node.
 
     `is_due` selects the Nodes that have not been changed, and `is_outdated` the pods that have to be
-    replaced. `apply` gets a node's name, and must be safe to repeat.
+    replaced. `apply` gets a node's name, and so does `finish` once its pods have been replaced. Both must be
+    safe to repeat.
 
     If `old_pods_keep_working` after `apply`, a workload that cannot move, for example because of a local
     volume, keeps its other pods on the node, and they are replaced after it was uncordoned. Otherwise they
@@ -70,6 +71,7 @@ class NodeChange(msgspec.Struct, frozen=True, kw_only=True):
     is_due: Callable[[Object], bool]
     is_outdated: pod_restarts.Selector
     apply: Callable[[str], None]
+    finish: Callable[[str], None] = lambda name: None
     old_pods_keep_working: bool = False
 
 
@@ -118,7 +120,7 @@ def change_nodes(run: interface.Run, change: NodeChange) -> None:
         ]
         if not nodes:
             return
-        name = meta.name_of(min(nodes, key=lambda node: (not _is_marked(node), meta.name_of(node))))
+        _, name = min((not _is_marked(node), meta.name_of(node)) for node in nodes)
         _NodeRun(run, change, name).finish()
         finished.add(name)
 
@@ -182,6 +184,10 @@ class _NodeRun:
         static_pods += call(state, self._list_static_pods)
         restart_static_pods(self._run.inventory, state, self._name, static_pods)
         call(state, self._return_to_service)
+        change.finish(self._name)
+        call(
+            state, lambda api: api.patch(NODES, self._name, {"metadata": {"annotations": {ANNOTATION: None}}})
+        )
 
     def _report(self, message: str) -> None:
         self._run.reporter.step(self._name, message)
@@ -225,7 +231,6 @@ class _NodeRun:
             await api.patch(NODES, self._name, {"spec": {"unschedulable": None}})
             await self._wait_for_pods(api, set(map(meta.uid_of, pending)))
         await self._replace(api, self._is_outdated_here)
-        await api.patch(NODES, self._name, {"metadata": {"annotations": {ANNOTATION: None}}})
 
     async def _replace(
         self, api: rest.Client, is_outdated: pod_restarts.Selector, *, spares_stranded: bool = False

@@ -16,6 +16,7 @@ from kubeforge import resources
 from kubeforge.inventory import clouds, connection, members, model
 from kubeforge.inventory.features import table as features
 from kubeforge.ssh import client as ssh
+from kubeforge.stages.converge import pod_networks
 from kubeforge.state import local as states
 
 CONFIGURATION_PATH = "/etc/kubeforge/firewall.json"
@@ -110,7 +111,7 @@ def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) 
         return
     yield from (rule.describe() for rule in machine_firewall_rules(inventory, machine))
     if machine in inventory.cluster:
-        yield f"forward traffic from and to {settings.pod_cidr} (pods)"
+        yield f"forward traffic from and to {','.join(pod_networks.pod_cidrs(inventory))} (pods)"
 
 
 def lockout_warnings(
@@ -126,7 +127,7 @@ def lockout_warnings(
         "rules": list(machine_firewall_rules(inventory, machine)),
         "groups": {
             "machines": machine_addresses(inventory, state),
-            "pods": str(inventory.settings.pod_cidr).split(","),
+            "pods": pod_networks.pod_cidrs(inventory),
         },
         "forward": [],
         "block_metadata": [],

@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from kubeforge.inventory import clouds, model
+from kubeforge.stages.converge import pod_networks
 
 _HOST = re.compile(r"\w[\w.-]*", re.ASCII)
 
@@ -20,7 +21,8 @@ def no_proxy(inventory: model.Inventory, machine: model.Machine) -> list[str]:
     machines = () if is_cloud else (*inventory.control_plane, *inventory.load_balancer)
     entries = [
         *("localhost", "127.0.0.1", "::1", ".svc", f".{settings.cluster_domain}"),
-        *f"{settings.pod_cidr},{settings.service_cidr}".split(","),
+        *pod_networks.pod_cidrs(inventory),
+        *str(settings.service_cidr).split(","),
         *(str(network) for cidr in inventory.service_cidrs for network in cidr.all_networks),
         *(inventory.api_host, str(settings.api.vip or ""), str(settings.cloud.network) if is_cloud else ""),
         *(text for host in (machine, *machines) for text in (host.name, host.address, host.second)),

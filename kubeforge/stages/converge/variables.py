@@ -38,7 +38,7 @@ from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import backups, clouds, firewall, http_proxy
+from kubeforge.stages.converge import backups, clouds, firewall, http_proxy, pod_networks
 from kubeforge.stages.software import packages
 from kubeforge.stages.software import stage as software
 from kubeforge.state import identity
@@ -195,6 +195,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **backups.backup_variables(settings, state),
         **_scheduler_variables(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},
+        **pod_networks.migration_variables(inventory),
     }
 
 

@@ -105,6 +105,7 @@ def _errors_and_warnings(
     # A cluster that has a CA may be restored onto new machines, and keeps its CIDRs then too.
     is_installed = is_adopted or bool(members or fingerprint.authorities)
     errors, notes = cidr_overlaps.find(inventory, facts_by_name, is_installed=is_installed)
+    notes += immutable_settings.mask_size_warnings(inventory, facts_by_name)
     for machine in inventory.machines:
         if (machine_facts := facts_by_name.get(machine.name)) is None:
             continue

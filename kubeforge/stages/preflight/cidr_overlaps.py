@@ -42,7 +42,7 @@ class _Use(msgspec.Struct, frozen=True):
 def find(
     inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], *, is_installed: bool
 ) -> tuple[list[str], list[str]]:
-    """Return errors and warnings. An installed cluster cannot change its CIDRs, and gets no errors."""
+    """Return errors and warnings. An installed cluster gets no errors, so that it can still be managed."""
     settings = inventory.settings
     uses = list(_inventory_uses(inventory))
     for machine in inventory.machines:
@@ -61,8 +61,8 @@ def find(
             certain = [use for use in overlaps if not _may_be_harmless(use, name, cidr)]
             if is_installed:
                 warnings += [
-                    f"{text}, and nodes and pods may not reach those addresses; {name} cannot be changed, "
-                    "so renumber that network or create a new cluster"
+                    f"{text}, and nodes and pods may not reach those addresses; change {name}, "
+                    "which restarts pods, or renumber that network"
                     for text in _describe(certain, name, cidr)
                 ]
             elif certain:
@@ -100,6 +100,28 @@ def service_range_errors(
         ]
         for text in _describe(overlaps, "service_cidr", cidr):
             yield f"{text}, so nodes and pods could not reach those addresses; choose another range"
+
+
+def new_pod_cidr_errors(
+    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], running: Sequence[families.Network]
+) -> Iterator[str]:
+    """Yield what an installed cluster reaches now, and would no longer reach with the new `pod_cidr`."""
+    uses = list(_inventory_uses(inventory))
+    for name, machine_facts in facts_by_name.items():
+        uses += _machine_uses(inventory, name, machine_facts.host, is_installed=True)
+    networks = inventory.settings.pod_cidr
+    taken = [*(use.network for use in uses), *_planned_networks(inventory), *running]
+    for cidr in networks.all_networks:
+        certain = [
+            use
+            for use in uses
+            if _overlap(use.network, cidr)
+            and not _may_be_harmless(use, "pod_cidr", cidr)
+            and not any(use.network[0] in old and use.network[-1] in old for old in running)
+        ]
+        remedy = _suggest("pod_cidr", networks, cidr, taken) if certain else ""
+        for text in _describe(certain, "pod_cidr", cidr):
+            yield f"{text}, so nodes and pods could not reach those addresses; {remedy}"
 
 
 def _overlap(first: families.Network, second: families.Network) -> bool:

@@ -49,6 +49,7 @@ for kind in client server; do
 done
 # The current values of immutable settings.
 fixed='cluster-cidr|service-cluster-ip-range|cluster-domain|datastore|etcd-servers'
+fixed="$fixed|node-cidr-mask-size[a-z0-9-]*"
 units=/etc/systemd/system
 echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserver.service \
   $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u
@@ -96,6 +97,8 @@ if ! grep -qw overlay /proc/filesystems && ! systemd-detect-virt --quiet --conta
 fi 2>/dev/null
 network=$(ls /etc/cni/net.d 2>/dev/null | grep -E '[.](conf|conflist|json)$' | head -n 1)
 [ -n "$network" ] && echo "network=$network"
+echo pod_ranges=$($as grep -oE '"subnet": *"[^"]*"' /etc/cni/net.d/10-kubeforge.conflist 2>/dev/null |
+  cut -d '"' -f 4)
 # The network plugin that the machine was set up with.
 plugin=$($as cat /etc/kubeforge/network-plugin 2>/dev/null)
 [ -z "$plugin" ] && $as test -e $units/kube-network.service && plugin=kubeforge
@@ -158,6 +161,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `network` is the first CNI configuration, and `network_plugin` the configured plugin.
     - `kubelet_client` and `kubelet_server` are the kubelet's certificates in base64.
     - `flags` has the installed services' values for the settings that cannot change.
+    - `pod_ranges` are those in which the built-in network gives new pods their addresses.
     - `beside` maps each address to the other IP family's address on the same interface.
     - `versions` has the minor versions of etcd and containerd, if installed.
     - `missing_programs` are the paths that `program_checks` did not find.
@@ -195,6 +199,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     kubelet_server: str = ""
     mounts: dict[str, int] = {}
     flags: dict[str, str] = {}
+    pod_ranges: tuple[str, ...] = ()
     nftables_error: str = ""
     has_sqlite_data: bool = False
     versions: dict[str, str] = {}
@@ -301,6 +306,7 @@ def parse(text: str) -> Facts:
         has_sqlite_data=values.get("sqlite") == "yes",
         versions=end_of_life.parse(text.splitlines()),
         programs=installed.parse(text.splitlines()),
+        pod_ranges=tuple(values.get("pod_ranges", "").split()),
         flags=dict(word.split("=", 1) for word in values.get("flags", "").split() if "=" in word),
     )
 

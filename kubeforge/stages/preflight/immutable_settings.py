@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from kubeforge.config import network_plugins
-from kubeforge.inventory import model
+from kubeforge.inventory import clouds, model
 from kubeforge.stages.preflight import facts
 
 _NETWORKS = ("pod_cidr", "service_cidr")
 _REASONS = {
-    "pod_cidr": "existing pods have addresses in it",
     "service_cidr": "existing Services have addresses in it",
     "cluster_domain": "existing pods use it to resolve each other's names",
     "datastore": "etcd's data cannot be moved back into SQLite",
@@ -44,6 +43,8 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
             f"because existing pods use it; set dns.address: {address}, or create a new cluster"
         )
     for name, running_value in _running_settings(fact, overridden_flags).items():
+        if inventory.migration and inventory.migration.kind == name:
+            continue
         if name in _NETWORKS and desired_values[name].startswith(f"{running_value},"):
             continue  # adding a second IP family is allowed
         if name in _NETWORKS and running_value.startswith(f"{desired_values[name]},"):
@@ -51,6 +52,12 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
                 f"the cluster runs with {name}: {running_value}, and cannot return to one IP family, because "
                 f"pods and Services have addresses of both; put {running_value} back into the inventory, or "
                 "create a new cluster"
+            )
+        elif name == "pod_cidr" and running_value != desired_values[name]:
+            yield (
+                f"the cluster runs with pod_cidr: {running_value}, not {desired_values[name]}. Only "
+                "kubeforge up --allow-pod-restarts changes it, and not together with its IP families; run "
+                f"that, or put {running_value} back into the inventory"
             )
         elif running_value != desired_values[name] and not (
             name == "datastore" and migrates_to_etcd(inventory, fact)
@@ -65,6 +72,24 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
 def changes_plugin(inventory: model.Inventory) -> bool:
     """Return whether this is a step of a change of the CNI plugin, in which nodes may have either one."""
     return inventory.migration is not None and inventory.migration.kind == network_plugins.SETTING
+
+
+def mask_size_warnings(inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]) -> Iterator[str]:
+    """Yield a warning if existing nodes keep ranges of another size than new nodes get."""
+    settings = inventory.settings
+    if inventory.migration or network_plugins.is_third_party(settings) or clouds.is_cloud_provider(settings):
+        return
+    for name, is_ipv6 in (("node_cidr_mask_size", False), ("node_cidr_mask_size_ipv6", True)):
+        size = getattr(settings, name)
+        if count := sum(
+            (":" in text) == is_ipv6 and not text.endswith(f"/{size}")
+            for fact in facts_by_name.values()
+            for text in fact.pod_ranges
+        ):
+            yield (
+                f"{name} {size} applies only to new nodes, and {count} of the nodes keep a range of another "
+                "size; to replace those and their pods, run kubeforge plan and up with --allow-pod-restarts"
+            )
 
 
 def _moves_dns_service(inventory: model.Inventory, running_address: str) -> bool:

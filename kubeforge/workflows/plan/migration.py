@@ -21,6 +21,7 @@ def run(
     progress: stage.Progress,
     *,
     scope: selection.Scope | None = None,
+    allows_pod_restarts: bool = False,
 ) -> model.Plan:
     """Return the plan. Its changes to machines are those before a migration, or those of its current step.
 
@@ -33,7 +34,8 @@ def run(
         plan = stage.run(steps[0].inventory(inventory), state, now, progress, scope=scope)
     else:
         try:
-            return stage.run(inventory, state, now, progress, scope=scope)
+            allowed = msgspec.structs.replace(inventory, allows_pod_restarts=allows_pod_restarts)
+            return stage.run(allowed, state, now, progress, scope=scope)
         except kinds.MigrationNeeded as needed:
             migration.require_possible(needed, inventory, state)
             changes = needed.changes

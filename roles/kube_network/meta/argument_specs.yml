@@ -47,7 +47,7 @@ argument_specs:
         type: str
         required: true
       kube_network_cluster_cidr:
-        description: The pod CIDR.
+        description: The pod CIDRs, separated by commas. An IP family has two while its CIDR changes.
         type: str
         required: true
       kube_network_mode:

@@ -7,9 +7,10 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import yaml
 
-from kubeforge.inventory import load
+from kubeforge.inventory import load, model
 from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import ansible, variables
@@ -53,9 +54,14 @@ def argument_spec_check_plays() -> list[dict[str, Any]]:
 
 
 def run(
-    directory: Path, inventory_file: Path, plays: object = None, **extra: object
+    directory: Path,
+    inventory_file: Path,
+    plays: object = None,
+    *,
+    migration: model.Migration | None = None,
+    **extra: object,
 ) -> ansible.PlaybookResult:
-    inventory = load.load(inventory_file)
+    inventory = msgspec.structs.replace(load.load(inventory_file), migration=migration)
     state = states.ClusterState(directory / "state")
     bundle = bundles.Bundle(
         target=python_dependencies.Target("3.11", "x86_64"),

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kubeforge.inventory import model
 from tests.component.kubeforge.role_checks import FACTS, ROOT, run
 
 EVERYTHING = """all:
@@ -213,3 +214,26 @@ def test_upstream_controller_manager_leaves_our_controllers_to_its_companion(tmp
     )
     assert "--concurrent-job-syncs=9" not in companion
     assert "/var/lib/kubelet/pki/kubelet-client-current.pem" in kubelet
+
+
+def test_machines_accept_both_pod_cidrs_during_a_migration(tmp_path: Path) -> None:
+    file = tmp_path / "everything.yml"
+    file.write_text(EVERYTHING)
+    other = {"pod_cidr": "172.20.0.0/16,fd00:10:244::/48"}
+    migration = model.Migration(kind="pod_cidr", phase="add", step="add_pod_cidr", other=other)
+    both = "'10.244.0.0/16,172.20.0.0/16,fd00:10:244::/48'"
+    conditions = [
+        *(
+            f"{name} == {both}"
+            for name in ("kube_network_cluster_cidr", "cluster_dns_cluster_cidr", "base_firewall_pods")
+        ),
+        f"base_firewall_groups.pods | join(',') == {both}",
+        "kube_proxy_cluster_cidr == kube_controller_manager_cluster_cidr == '10.244.0.0/16,fd00:10:244::/56'",
+        "kube_proxy_config.detectLocalMode == 'BridgeInterface'",
+        "kube_controller_manager_extra_flags['allocate-node-cidrs'] == 'false'",
+        "kube_apiserver_extra_flags['max-requests-inflight'] == '800'",
+    ]
+    tasks = [{"name": "Check", "ansible.builtin.assert": {"that": conditions}}]
+    play = {"name": "Check", "hosts": "cp1", "gather_facts": False, "tasks": tasks}
+    result = run(tmp_path, file, [play], migration=migration)
+    assert (result.code, result.failures) == (0, ()), result.log.read_text()

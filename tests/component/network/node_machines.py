@@ -48,11 +48,10 @@ class Machine:
             clock = RealClock()
             settings = Settings(
                 node_name=self.name,
-                cluster_cidrs=CLUSTER_CIDRS,
                 mode=mode,
                 cni_conf_dir=str(self.folder),
                 cni_cache_dir=str(self.folder / "cache"),
-                **options,
+                **{"cluster_cidrs": CLUSTER_CIDRS, **options},
             )
             may_start_pods = asyncio.Event()
             may_start_pods.set()

@@ -134,7 +134,7 @@ class PolicyNode(ProxyNode):
         path.write_text(json.dumps(content))
         return path
 
-    def start_network(self) -> None:
+    def start_network(self, cluster_cidr: str = POD_CIDR) -> None:
         command = [
             *(
                 sys.executable,
@@ -142,7 +142,7 @@ class PolicyNode(ProxyNode):
                 "control_plane.node.network",
                 f"--kubeconfig={self._network_kubeconfig()}",
             ),
-            *(f"--hostname-override={NODE}", f"--cluster-cidr={POD_CIDR}", "--v=2"),
+            *(f"--hostname-override={NODE}", f"--cluster-cidr={cluster_cidr}", "--v=2"),
             *(f"--cni-conf-dir={self.directory / 'net.d'}", f"--cni-cache-dir={self.directory / 'cni'}"),
         ]
         with (self.directory / "kube-network.log").open("ab") as log:

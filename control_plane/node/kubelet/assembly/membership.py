@@ -53,7 +53,7 @@ def build_node_registration(
     )
 
     def wake_if_pod_cidrs_changed(old: v1.Node, new: v1.Node) -> None:
-        if node_addresses.pod_cidrs(old) != node_addresses.pod_cidrs(new):
+        if node_addresses.routed_pod_cidrs(old) != node_addresses.routed_pod_cidrs(new):
             base.workers.wake_all()
 
     def serving_identity() -> Identity | None:

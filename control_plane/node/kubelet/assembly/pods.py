@@ -102,7 +102,7 @@ def build_pod_managers(base: Base, plugins: Plugins, storage: Storage, node: Nod
         handlers=lambda: base.health.features_by_handler,
         spans=base.host.spans,
         record_node=base.report.node,
-        pod_cidrs=lambda: node_addresses.pod_cidrs(base.cached_node() or {}),
+        pod_cidrs=lambda: node_addresses.routed_pod_cidrs(base.cached_node() or {}),
     )
     manager = PodManager(base.workers, services, base.mirrors, base.group, node)
     if api:

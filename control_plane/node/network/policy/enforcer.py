@@ -136,6 +136,14 @@ class Enforcer:
             return
         await self._clock.sleep(_DEBOUNCE if len(self._dirty_addresses) < _BURST else _BURST_DEBOUNCE)
 
+    def isolates_new_pods(self, cidrs: Sequence[str]) -> bool:
+        """Whether a pod that starts in these ranges is isolated until its policies are in place."""
+        applied = (self._applied_rulesets or {}).get("", nftables.EMPTY).elements
+        needed = members.node_range_ruleset(cidrs, self._ip_families).elements
+        return not self._policy_informer.lister.list() or all(
+            ranges.keys() <= applied.get(name, {}).keys() for name, ranges in needed.items()
+        )
+
     # -- what changed
 
     def _force_full_sync(self) -> None:
@@ -225,7 +233,9 @@ class Enforcer:
     def _compile_address_rules(self, address: str, policies: Policies) -> nftables.Ruleset:
         if not address:
             node = self._node_informer.lister.get(self._node_name)
-            node_rules = members.node_range_ruleset(node_addresses.pod_cidrs(node or {}), self._ip_families)
+            node_rules = members.node_range_ruleset(
+                node_addresses.routed_pod_cidrs(node or {}), self._ip_families
+            )
             dns = members.dns_server_ruleset(
                 self._dns_slice_informer.lister.list(),
                 self._namespace_labels_of(DNS_NAMESPACE),

@@ -130,11 +130,10 @@ def addresses_of(pod: Object) -> tuple[str, ...]:
 
 
 def node_range_ruleset(pod_cidrs: Iterable[str], cluster: Sequence[Family]) -> Ruleset:
-    elements = {
-        f"node-range{families.family_of(cidr).suffix}": {cidr: ""}
-        for cidr in pod_cidrs
-        if families.family_of(cidr) in cluster
-    }
+    elements: dict[str, dict[str, str]] = {}
+    for cidr in pod_cidrs:
+        if (family := families.family_of(cidr)) in cluster:
+            elements.setdefault(f"node-range{family.suffix}", {})[cidr] = ""
     return Ruleset(elements=elements)
 
 

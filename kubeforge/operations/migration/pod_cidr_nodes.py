@@ -1,0 +1,226 @@
+"""Recreates a Node with other podCIDRs, which are immutable.
+
+The new Node is first saved in a ConfigMap, so that any admin host can create it after an interruption. The
+objects that the Node owns are detached meanwhile, or the garbage collector would delete them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Collection, Sequence
+from http import HTTPStatus
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta, node_addresses
+from control_plane.api.meta import Object
+from control_plane.api.resources import CONFIG_MAPS, CSI_NODES, LEASES, NODES, PODS, GroupVersionResource
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.operations.migration import pod_cidr_ranges as ranges
+
+RECORD = "kubeforge-node-replacement"
+NAMESPACE = "kube-system"
+_ATTEMPTS = 8
+_PAGE_SIZE = 500
+_KEPT_METADATA = ("name", "labels", "annotations", "ownerReferences", "managedFields")
+
+
+class _Dependent(msgspec.Struct, frozen=True):
+    """An object, and its reference to the Node."""
+
+    resource: GroupVersionResource
+    namespace: str
+    name: str
+    reference: Object
+
+
+class _Record(msgspec.Struct, frozen=True):
+    old_uid: str
+    node: Object
+    dependents: list[_Dependent]
+
+
+async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource]:
+    """Return the resources that have objects which belong to Nodes. This reads all objects' metadata."""
+    groups = json.loads(await api.raw("GET", "/apis"))["groups"]
+    found = {LEASES, CSI_NODES, PODS}
+    for api_version in ("v1", *(group["preferredVersion"]["groupVersion"] for group in groups)):
+        try:
+            for resource in await _discover(api, api_version) - found:
+                if [obj async for obj in _list(api, resource) if _node_references(obj)]:
+                    found.add(resource)
+        except api_errors.StatusError as error:
+            # The garbage collector cannot use an aggregated API that is down either.
+            if error.code not in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.NOT_FOUND):
+                raise
+    return found
+
+
+async def _discover(api: rest.Client, api_version: str) -> set[GroupVersionResource]:
+    group, _, version = api_version.rpartition("/")
+    entries = json.loads(await api.raw("GET", f"/apis/{api_version}" if group else "/api/v1"))["resources"]
+    return {
+        GroupVersionResource(group, version, entry["name"], entry["kind"], entry["namespaced"])
+        for entry in entries
+        if {"list", "patch", "delete"} <= set(entry["verbs"]) and entry["name"] != "events"
+    }
+
+
+async def _list(api: rest.Client, resource: GroupVersionResource) -> AsyncIterator[Object]:
+    token = ""
+    while True:
+        page = await api.list(resource, limit=_PAGE_SIZE, continue_token=token, metadata_only=True)
+        for obj in page.items:
+            yield obj
+        if not (token := page.continue_token):
+            return
+
+
+def _node_references(obj: Object, name: str = "") -> list[Object]:
+    return [
+        dict(owner)
+        for owner in meta.owner_references(obj)
+        if (owner["apiVersion"], owner["kind"]) == ("v1", "Node") and name in ("", owner["name"])
+    ]
+
+
+async def give_new_ranges(
+    api: rest.Client,
+    name: str,
+    target: ranges.Target,
+    resources: Collection[GroupVersionResource],
+    *,
+    keeps_previous: bool,
+) -> Object:
+    """Recreate the Node if it is due, and return it. With `keeps_previous`, labels list its old ranges.
+
+    Raises: errors.VerifyError, rest.Unavailable, api_errors.StatusError.
+    """
+    for _ in range(_ATTEMPTS):
+        await finish_replacement(api)
+        if not target.is_due(node := await api.get(NODES, name)):
+            return node
+        dependents = [
+            _Dependent(resource, meta.namespace_of(obj), meta.name_of(obj), reference)
+            for resource in resources
+            async for obj in _list(api, resource)
+            for reference in _node_references(obj, name)
+        ]
+        nodes = (await api.list(NODES)).items
+        node = await api.get(NODES, name)
+        new_node = _with_ranges(node, target.choose_ranges(node, nodes), keeps_previous=keeps_previous)
+        await _replace(api, node, _Record(meta.uid_of(node), new_node, dependents))
+    raise errors.VerifyError(
+        f"the Node {name} could not be recreated, because it keeps changing",
+        hint="stop the controller that updates it, and run kubeforge up again",
+    )
+
+
+def _with_ranges(node: Object, cidrs: Sequence[str], *, keeps_previous: bool) -> Object:
+    if finalizers := node["metadata"].get("finalizers"):
+        raise errors.VerifyError(
+            f"the Node {meta.name_of(node)} has the finalizers {', '.join(finalizers)}",
+            hint="remove them, so that it can be recreated, and run kubeforge up again",
+        )
+    previous = [
+        cidr for cidr in node_addresses.routed_pod_cidrs(node) if keeps_previous and cidr not in cidrs
+    ]
+    labels = {key: value for key, value in meta.labels_of(node).items() if key not in _previous_labels(node)}
+    metadata = {key: value for key, value in node["metadata"].items() if key in _KEPT_METADATA}
+    return {
+        "metadata": metadata | {"labels": labels | node_addresses.previous_pod_cidr_labels(previous)},
+        "spec": {**node["spec"], "podCIDR": cidrs[0], "podCIDRs": list(cidrs)},
+        "status": node["status"],
+    }
+
+
+def _previous_labels(node: Object) -> list[str]:
+    return [key for key in meta.labels_of(node) if key.startswith(node_addresses.PREVIOUS_POD_CIDR)]
+
+
+async def _replace(api: rest.Client, old_node: Object, record: _Record) -> None:
+    data = {"record": msgspec.json.encode(record).decode()}
+    await api.create(CONFIG_MAPS, {"metadata": {"name": RECORD}, "data": data}, NAMESPACE)
+    for dependent in record.dependents:
+        await _set_owner(api, dependent, "")
+    name, version = meta.name_of(old_node), meta.resource_version_of(old_node)
+    try:
+        await api.delete(NODES, name, uid=record.old_uid, resource_version=version)
+    except api_errors.StatusError as error:
+        if api_errors.is_conflict(error):
+            return  # The saved copy is outdated, and the caller starts again.
+        raise
+    await _create(api, record.node)
+
+
+async def _create(api: rest.Client, node: Object) -> None:
+    try:
+        await api.create(NODES, node)
+    except api_errors.StatusError as error:
+        if not api_errors.is_already_exists(error):
+            raise
+
+
+async def finish_replacement(api: rest.Client) -> None:
+    """Create the saved Node if it is missing, and give it its objects back. The old Node may still exist.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
+    if not (config_map := await _get(api, CONFIG_MAPS, RECORD, NAMESPACE)):
+        return
+    record = msgspec.json.decode(config_map["data"]["record"], type=_Record)
+    name = meta.name_of(record.node)
+    await _create(api, record.node)
+    node = await api.get(NODES, name)
+    if not node_addresses.pod_cidrs(node):
+        # A kubelet that started while there was no Node has registered a bare one.
+        saved = {key: record.node["metadata"].get(key) or {} for key in ("labels", "annotations")}
+        await api.patch(NODES, name, {"metadata": saved, "spec": record.node["spec"]})
+    if meta.uid_of(node) != record.old_uid and (managers := record.node["metadata"].get("managedFields")):
+        # Creating it made us the manager of every field, which would conflict with server-side apply.
+        await api.patch(NODES, name, {"metadata": {"managedFields": managers}})
+    for dependent in record.dependents:
+        await _set_owner(api, dependent, meta.uid_of(node))
+    await api.delete(CONFIG_MAPS, RECORD, NAMESPACE)
+
+
+async def _get(api: rest.Client, resource: GroupVersionResource, name: str, namespace: str) -> Object | None:
+    try:
+        return await api.get(resource, name, namespace)
+    except api_errors.StatusError as error:
+        if api_errors.is_not_found(error):
+            return None
+        raise
+
+
+async def _set_owner(api: rest.Client, dependent: _Dependent, node_uid: str) -> None:
+    """Point an object's reference at this Node, or remove the reference if `node_uid` is empty."""
+    for attempts_left in reversed(range(_ATTEMPTS)):
+        if not (obj := await _get(api, dependent.resource, dependent.name, dependent.namespace)):
+            return
+        to_node = _node_references(obj, dependent.reference["name"])
+        owners: list[Object] = [dict(owner) for owner in meta.owner_references(obj) if owner not in to_node]
+        owners += [dependent.reference | {"uid": node_uid}] if node_uid else []
+        metadata = {"ownerReferences": owners or None, "resourceVersion": meta.resource_version_of(obj)}
+        try:
+            await api.patch(dependent.resource, dependent.name, {"metadata": metadata}, dependent.namespace)
+            return
+        except api_errors.StatusError as error:
+            if not attempts_left or not (api_errors.is_conflict(error) or api_errors.is_not_found(error)):
+                raise
+
+
+async def forget_previous_ranges(api: rest.Client, name: str) -> None:
+    """Stop the routing of the ranges that a Node had before."""
+    if keys := _previous_labels(await api.get(NODES, name)):
+        await api.patch(NODES, name, {"metadata": {"labels": dict.fromkeys(keys)}})
+
+
+async def assign_missing_ranges(api: rest.Client, target: ranges.Target) -> None:
+    """Give ranges to Nodes that registered during the migration, while the controller manager gives none."""
+    for node in (await api.list(NODES)).items:
+        if not node_addresses.pod_cidrs(node):
+            cidrs = target.choose_ranges(node, (await api.list(NODES)).items)
+            await api.patch(NODES, meta.name_of(node), {"spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}})
