@@ -145,6 +145,13 @@ async def _patch(
     await api.patch(DAEMON_SETS, meta.name_of(daemon_set), patch, meta.namespace_of(daemon_set))
 
 
+async def agent_pods(api: rest.Client, name: str, node: str) -> list[Object]:
+    """Return the pods of the plugin's DaemonSets on a node."""
+    uids = set(map(meta.uid_of, await live_objects(api, name, DAEMON_SETS.kind)))
+    pods = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
+    return [pod for pod in pods if (meta.controller_of(pod) or {}).get("uid") in uids]
+
+
 async def wait_for_agents(
     api: rest.Client, name: str, node: str, progress: drain.Progress, *, are_wanted: bool
 ) -> None:
@@ -152,14 +159,9 @@ async def wait_for_agents(
 
     Raises: errors.VerifyError.
     """
-    uids = set(map(meta.uid_of, await live_objects(api, name, DAEMON_SETS.kind)))
     timeout = ProgressTimeout(AGENT_SECONDS)
-    while uids:
-        pods = [
-            pod
-            for pod in (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
-            if (meta.controller_of(pod) or {}).get("uid") in uids
-        ]
+    while name in _NODE_TRACES:
+        pods = await agent_pods(api, name, node)
         are_ready = all(meta.is_condition_true(pod, "Ready") and not meta.is_deleting(pod) for pod in pods)
         if (pods and are_ready) if are_wanted else not pods:
             return

@@ -51,14 +51,14 @@ class AddressPlan(msgspec.Struct, frozen=True, kw_only=True):
             and (not _contains(node.ranges, address) or address in map(_first_address, node.pod_cidrs))
         ]
 
-    def misplaced_tunnels(self, node: Object) -> list[str]:
-        """Return the Node's annotations that give Calico's tunnels an address that is routed elsewhere."""
+    def misplaced_tunnels(self, node: Object) -> dict[str, str]:
+        """Return a better value for each annotation that has a tunnel address which is routed elsewhere."""
         annotations, own = meta.annotations_of(node), self.nodes.get(meta.name_of(node))
-        return [
-            key
+        return {
+            key: _first_address(own.pod_cidrs[0])
             for key in _TUNNEL_ANNOTATIONS
             if own and annotations.get(key) and not _contains(own.ranges, annotations[key])
-        ]
+        }
 
 
 def uses_pod_network(pod: Object) -> bool:

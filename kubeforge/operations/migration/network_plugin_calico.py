@@ -1,26 +1,24 @@
 """Makes Calico follow the address plan while the CNI plugin changes, and undoes that afterwards.
 
-Source: Calico's libcalico-go/lib/ipam and lib/backend/model/block_affinity.go, and its flannel migration
-controller.
+Source: Calico's libcalico-go/lib/ipam and lib/backend/model/block_affinity.go, node/pkg/allocateip, and its
+flannel migration controller.
 """
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge.operations.migration import network_plugin_addons as addons
 from kubeforge.operations.migration import network_plugin_addresses as addresses
 from kubeforge.operations.migration import pod_restarts
 from kubeforge.stages.builtin_objects import drain
-from kubeforge.waiting import ProgressTimeout
 
 NAME = "calico"
 GROUP = "crd.projectcalico.org"
@@ -32,7 +30,6 @@ FELIX = GroupVersionResource(GROUP, "v1", "felixconfigurations", "FelixConfigura
 KEEP_BLOCKS_LABEL = "projectcalico.org/node-network-during-migration"
 """Calico's controller does not release the empty blocks of a node with this label."""
 RESERVATION = "kubeforge-migration"
-_TUNNEL_SECONDS = 120.0
 
 
 async def list_objects(api: rest.Client, resource: GroupVersionResource) -> list[Object]:
@@ -68,8 +65,8 @@ async def follow_plan(api: rest.Client, block_size: int, progress: drain.Progres
     if plan.misplaced_pods((await api.list(PODS)).items):
         await pod_restarts.replace_pods(api, lambda pod: bool(plan.misplaced_pods([pod])), progress)
     for node_object in (await api.list(NODES)).items:
-        if keys := plan.misplaced_tunnels(node_object):
-            await _renew_tunnel_addresses(api, meta.name_of(node_object), keys, progress)
+        if placeholders := plan.misplaced_tunnels(node_object):
+            await _renew_tunnel_addresses(api, meta.name_of(node_object), placeholders, progress)
     return plan
 
 
@@ -123,15 +120,14 @@ async def _allow_tunnel_sources(api: rest.Client, *, is_allowed: bool) -> None:
 
 
 async def _renew_tunnel_addresses(
-    api: rest.Client, name: str, keys: Sequence[str], progress: drain.Progress
+    api: rest.Client, name: str, placeholders: Mapping[str, str], progress: drain.Progress
 ) -> None:
-    await api.patch(NODES, name, {"metadata": {"annotations": dict.fromkeys(keys)}})
-    timeout = ProgressTimeout(_TUNNEL_SECONDS)
-    while not meta.annotations_of(await api.get(NODES, name)).keys() >= set(keys):
-        if timeout.is_expired:
-            raise errors.VerifyError(
-                f"Calico has not given the tunnel of {name} a new address",
-                hint="see the log of its pod calico-node, and run kubeforge up again",
-            )
-        progress(name, "moving Calico's tunnel to another address")
-        await asyncio.sleep(timeout.poll_interval)
+    """Restart Calico on a node, which then replaces tunnel addresses that it has not allocated.
+
+    Without any address, the other nodes would drop their routes to this one until then.
+    """
+    progress(name, "moving Calico's tunnel to another address")
+    await api.patch(NODES, name, {"metadata": {"annotations": dict(placeholders)}})
+    for pod in await addons.agent_pods(api, NAME, name):
+        await api.delete(PODS, meta.name_of(pod), meta.namespace_of(pod))
+    await addons.wait_for_agents(api, NAME, name, progress, are_wanted=True)

@@ -164,7 +164,7 @@ def risks(old: str, inventory: model.Inventory, cluster: Cluster) -> Iterator[st
     if names := [meta.name_of(node) for node in cluster.nodes if cluster.plan.misplaced_tunnels(node)]:
         yield (
             f"interruption: Calico's tunnel needs another address on {pod_restarts.list_names(names)}, "
-            "which cuts off the pods there for a few seconds"
+            "which can cut off the pods there for a few seconds"
         )
     if settings.network.mode == "vxlan":
         yield from _tunnel_risks(old, new, cluster)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from kubeforge.dev import launch
+from kubeforge.operations.migration import interface, schedule
 from kubeforge.stages.addons import dns_pods, report
 from kubeforge.stages.builtin_objects import admin_client, stage
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
@@ -99,3 +100,20 @@ def test_dns_pods_that_do_not_start_are_a_warning_that_names_the_image(site: Inv
         site.run("kubectl", "uncordon", "-l", "kubernetes.io/os=linux")
     assert "mirror.example/coredns:1" in warning
     assert "cluster-dns serves" in warning
+
+
+def test_cluster_that_changes_to_calico_gets_dns_pods_first(site: InventoryDirectory) -> None:
+    _up(site, "kubeforge")
+    site.settings["network"] = {"plugin": "calico"}
+    wanted, name = site.inventory(), "network.plugin"
+    changes = [interface.Change(kind=name, old={name: "kubeforge"}, new={name: "calico"})]
+
+    async def apply(inventory: Any) -> None:
+        async with admin_client.client(site.state) as api:
+            await stage._apply_objects(api, inventory, site.state, "", dry_run=False)
+
+    asyncio.run(apply(schedule.with_old_values(wanted, changes)))
+    assert _selector(site) is None
+    asyncio.run(apply(schedule.all_steps(changes, wanted)[0].inventory(wanted)))
+    assert _selector(site) == {"k8s-app": "kube-dns"}
+    assert _up(site, "calico") == []

@@ -20,6 +20,7 @@ from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.migration import interface, network_plugin, node_by_node, schedule
 from kubeforge.operations.migration import network_plugin_addons as addons
+from kubeforge.operations.migration import network_plugin_addresses as addresses
 from kubeforge.operations.migration import network_plugin_calico as calico
 from kubeforge.operations.migration import network_plugin_machines as machines
 from kubeforge.operations.migration.record import Record
@@ -188,6 +189,36 @@ def test_putting_the_old_plugin_back_restores_the_cluster(site: Site, operation:
     site.resume("flannel")
     assert site.agents() == {name: ["flannel"] for name in site.names}
     assert site.snapshot() == before
+
+
+def test_calicos_block_in_another_nodes_range_is_vacated(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.apply_addons(site.wanted("calico"))
+    first, second = site.names
+    own, other = (
+        site.call("get", NODES, name)["spec"]["podCIDR"].removesuffix(".0/24") for name in site.names
+    )
+    block = plugin_manifests.custom("IPAMBlock", "block", cidr=f"{other}.64/26", affinity=f"host:{first}")
+    site.call("create", calico.BLOCKS, block)
+    tunnel = "projectcalico.org/IPv4VXLANTunnelAddr"
+    site.call("patch", NODES, first, {"metadata": {"annotations": {tunnel: f"{other}.64"}}})
+    pods = site.items(PODS)
+    web = next(pod for pod in pods if "app" in meta.labels_of(pod) and pod["spec"]["nodeName"] == first)
+    # A simulated pod cannot have an address outside its node's range.
+    monkeypatch.setattr(
+        addresses.AddressPlan,
+        "misplaced_pods",
+        lambda _, pods: [pod for pod in pods if meta.uid_of(pod) == meta.uid_of(web)],
+    )
+
+    node_by_node.call(site.state, lambda api: calico.follow_plan(api, 26, lambda *_: None))
+    assert f"{other}.64/26" in site.items(calico.RESERVATIONS)[0]["spec"]["reservedCIDRs"]
+    assert [item["spec"]["node"] for item in site.items(calico.AFFINITIES)].count(second) == 3
+    assert meta.annotations_of(site.call("get", NODES, first))[tunnel] == f"{own}.0"
+    # Calico allocates a tunnel address only when it starts.
+    remaining = set(map(meta.uid_of, site.items(PODS)))
+    assert [meta.uid_of(pod) not in remaining for pod in pods] == [
+        pod["spec"]["nodeName"] == first and (pod is web or "plugin" in meta.labels_of(pod)) for pod in pods
+    ]
 
 
 def test_temporary_routes_take_the_traffic_back_if_the_new_plugin_fails(
