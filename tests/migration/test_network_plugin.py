@@ -28,8 +28,8 @@ _TRACES = {
     "flannel": "flannel",
     "calico": "cali",
 }
-#: It names the interfaces of all plugins.
-_NETWORK_MANAGER = "/etc/NetworkManager/conf.d/kubeforge-cni.conf"
+#: These files name all plugins.
+_COMMON_FILES = ("/etc/NetworkManager/conf.d/kubeforge-cni.conf", "/etc/kubeforge/firewall.py")
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def _traces(site: LoadedCluster, plugin: str) -> list[str]:
         key
         for key, text in _snapshot(site).items()
         # The built-in objects, and so the API, mention kube-network with any plugin.
-        if not key.endswith(_NETWORK_MANAGER) and not (plugin == "kubeforge" and key.startswith("api "))
+        if not key.endswith(_COMMON_FILES) and not (plugin == "kubeforge" and key.startswith("api "))
         if pattern.search(key) or pattern.search(text)
     ]
 
