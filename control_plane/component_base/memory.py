@@ -29,13 +29,15 @@ _IDLE_CPU_SHARE: Final = 0.1
 _MAX_OBJECTS: Final = 1_000_000
 #: By how much the number of objects must have changed, so that a steady process keeps its caches.
 _MIN_OBJECT_COUNT_CHANGE: Final = 0.02
+#: A process that is never idle releases memory after this many intervals, or it would grow for hours.
+_MAX_BUSY_INTERVALS: Final = 10
+_malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
 def trim_malloc_heap() -> None:
     """Returns the C library's free memory, if that is glibc."""
-    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if malloc_trim is not None:
-        malloc_trim(0)
+    if _malloc_trim is not None:
+        _malloc_trim(0)
 
 
 def enable_malloc_buffer_reuse() -> None:
@@ -83,6 +85,7 @@ class IdleMemoryReleaser:
         self._last_busy_seconds, self._last_object_count = self._busy_seconds(), objects()
         self._busy_seconds_before_last_moment: float | None = None
         self._is_collection_due = False
+        self._busy_intervals = 0
 
     def _busy_seconds(self) -> float:
         return self._cpu_clock() + self._wait_clock()
@@ -100,10 +103,13 @@ class IdleMemoryReleaser:
         return busy_seconds <= _IDLE_CPU_SHARE * INTERVAL and not is_busy_now
 
     def release_if_idle(self) -> None:
-        """Clears caches and frees memory if the process was idle. Called once per interval."""
+        """Clears caches and frees memory if the process was idle or long busy. Called once per interval."""
         if not self._was_idle():
             self._last_object_count = -1  # The count is always 0 with PYTHONMALLOC=malloc.
-            return
+            self._busy_intervals += 1
+            if self._busy_intervals < _MAX_BUSY_INTERVALS:
+                return
+        self._busy_intervals = 0
         objects = self._count_allocations()
         if abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects:
             memo.clear_all_caches()

@@ -130,6 +130,7 @@ class Monitor:
 
     def _describe_running_work(self) -> str:
         frames = sys._current_frames()
+        del frames[threading.get_ident()]  # This frame would keep itself and all the others alive.
         task = asyncio.current_task(self._loop)
         activity = requests.get(task) or (f"task {task.get_name()}" if task else "a callback")
         return "; ".join(

@@ -175,6 +175,8 @@ class Chain:
                 await self._auditor.on_panic(exchange, status_error)
         finally:
             stalls.requests.pop(task, None)
+            # Both would form reference cycles, which a long request takes into the oldest generation.
+            task = request.start_callbacks = None
             for release in exchange.release:
                 release()
             if error is not None:

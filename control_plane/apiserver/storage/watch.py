@@ -92,6 +92,8 @@ class CacheWatch:
             self._closed = True
             self._queue = []
             self._on_close(self)
+            if self._end_error is not None:
+                self._end_error.__traceback__ = None  # Its frames refer to this watch.
 
     # -- the store's side
 

@@ -236,7 +236,10 @@ class Pool:
                 raw.close()
                 raise
             return connection
-        raise problem
+        try:
+            raise problem
+        finally:
+            del problem  # Its traceback refers to this frame.
 
     async def _handshake(
         self, factory: Callable[[], ProtocolT], raw: socket.socket, tls: ssl.SSLContext | None

@@ -19,6 +19,8 @@ import httptools
 
 from control_plane.lib import sockets
 
+_UNUSED_PARSER = httptools.HttpResponseParser(None)  # type: ignore[arg-type]
+
 
 class ConnectionBroken(ConnectionError):
     """The connection closed in the middle of a response, or the response is not valid HTTP."""
@@ -185,6 +187,8 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
             else:
                 self._error = self._closed_error(exc)
         self._wake_reader()
+        # Break the reference cycle, or the TLS buffers would stay until a rare full garbage collection.
+        self._parser = _UNUSED_PARSER
 
     def _is_close_delimited(self) -> bool:
         """Whether closing the connection marks the end of the body (RFC 9112 section 6.3)."""

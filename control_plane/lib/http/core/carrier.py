@@ -14,7 +14,8 @@ async def run(carrier: Carrier, request: Request) -> None:
         response = await carrier.server.handler(request)
     except asyncio.CancelledError:
         carrier.close()
-        carrier.current_request = None
+        # The task keeps this error, whose traceback would lead back to it.
+        carrier.current_request = carrier.handler_task = None
         raise
     except Disconnected:
         response = None

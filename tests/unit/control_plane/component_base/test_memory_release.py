@@ -95,3 +95,14 @@ async def test_idle_http_pool_drops_connections_closed_by_server():
         await connection._wait_for_data()
         memo.clear_all_caches()
         assert not pool._idle_connections and not pool._open_connections
+
+
+def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatch):
+    process, cache = Process(monkeypatch), memo.Memo(10)
+    cleared_after = []
+    for minute in range(1, 26):
+        process.cpu += 30
+        cache.store("a", "b")
+        process.releaser.release_if_idle()
+        cleared_after += [] if cache else [minute]
+    assert cleared_after == [10, 20] and process.collections == 2
