@@ -20,6 +20,8 @@ from kubeforge.cli import backup, common
 from kubeforge.inventory import model
 from kubeforge.operations.backup import lost_datastore, restore_preparation
 from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.migration import record as migration_record
+from kubeforge.operations.migration import schedule
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.preflight import ownership
@@ -107,6 +109,8 @@ def restore(
         if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.exit_declined("nothing was replaced")
         with common.working(cluster_inventory, state, "restore") as active_session:
+            # Without its datastore, a cluster cannot finish a migration first.
+            cluster_inventory = schedule.current_inventory(migration_record.read(state), cluster_inventory)
             view = common.create_reporter()
             try:
                 if _needs_installation(cluster_inventory, state):

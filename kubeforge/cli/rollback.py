@@ -10,6 +10,7 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.inventory import model
+from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import kubernetes_rollback, waves
 from kubeforge.operations.upgrade import rollback as rollouts
 from kubeforge.stages.preflight import stage as preflight
@@ -32,6 +33,7 @@ def rollback(
     common.require_converged(cluster_inventory, state)
     connected_inventory = provisioning.with_connections(cluster_inventory, state)
     with common.working(cluster_inventory, state, "rollback") as active_session:
+        migration_record.require_finished(state)
         view = common.create_reporter()
         try:
             view.stage_started("preflight")

@@ -20,6 +20,7 @@ from kubeforge.inventory import members, model
 from kubeforge.operations import credential_renewal, users
 from kubeforge.operations.backup import key_checks, keyless_backups
 from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.migration import record as migration_record
 from kubeforge.stages.pki import adopted_encryption, custom_ca, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
@@ -72,6 +73,7 @@ def rotate(
     supplied_ca = _load_custom_ca(what, certificate, key, cluster_inventory)
     common.require_converged(cluster_inventory, state)
     with common.working(cluster_inventory, state, "rotate") as active_session:
+        migration_record.require_finished(state)
         if to_remove := removal_plan.find_removals(cluster_inventory, members.read(state)).all_members:
             problems = [
                 f"{member.name} {removal_plan.describe_removal(member, cluster_inventory)}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Any
 
 from kubeforge.config import api_endpoint
@@ -11,12 +12,28 @@ from kubeforge.inventory import model
 def haproxy_addresses(inventory: model.Inventory, machine: model.Machine) -> list[tuple[str, int]]:
     """Return the addresses and ports that a load balancer binds. An empty address stands for all."""
     # Next to an API server, HAProxy binds only the virtual IP, so both can use port 6443.
-    addresses = (
+    addresses = [
         (str(api.vip) if api.vip and "control_plane" in machine.groups else "", api.port)
         for api in inventory.api_endpoints
         if api.vip or "load_balancer" in machine.groups
-    )
+    ]
+    if "load_balancer" not in machine.groups:
+        for api in inventory.api_endpoints:
+            if _may_lead_to_api_server(inventory, api):
+                # kube-vip holds its address only while it reaches the API on loopback.
+                addresses += [(api.host, api.port), ("127.0.0.1", api.port)]
     return list(dict.fromkeys(addresses))
+
+
+def _may_lead_to_api_server(inventory: model.Inventory, api: api_endpoint.ApiSettings) -> bool:
+    """Return whether an address needs an API server that binds all addresses, as kube-vip's does."""
+    try:
+        address = str(ipaddress.ip_address(api.host))
+    except ValueError:
+        return False
+    taken = {machine.address for machine in inventory.machines}
+    taken |= {str(other.vip) for other in inventory.api_endpoints}
+    return not api.vip and api.port == api_endpoint.ApiSettings().port and address not in taken
 
 
 def api_server_binds_own_address(inventory: model.Inventory, machine: model.Machine) -> bool:

@@ -46,6 +46,18 @@ def run(
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
     follow_ups: list[str] = []
+
+    def run_stages(inventory: model.Inventory) -> pipeline.Outcome:
+        try:
+            return control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+        except kinds.MigrationNeeded:
+            raise
+        except BaseException:
+            # The migration is over, so no later run would report these.
+            for line in follow_ups:
+                context.reporter.note(line)
+            raise
+
     if unfinished := record.read(context.state):
         steps = schedule.remaining_steps(unfinished, inventory)
         is_allowed = consent is Consent.STARTED and steps[0].change == unfinished.changes[0]
@@ -53,7 +65,7 @@ def run(
         follow_ups += _run_steps(context, inventory, steps)
     try:
         allowed = msgspec.structs.replace(inventory, allows_pod_restarts=consent is Consent.ANY)
-        outcome = control_plane_replacement.run(context, allowed, load, stages, packages=packages)
+        outcome = run_stages(allowed)
     except kinds.MigrationNeeded as needed:
         steps = schedule.all_steps(needed.changes, inventory)
         # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
@@ -64,7 +76,7 @@ def run(
         _check_options(steps, context, stages, consent)
         inventory = _prepare(context, inventory, load, needed.changes)
         follow_ups += _run_steps(context, inventory, steps)
-        outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+        outcome = run_stages(inventory)
     return msgspec.structs.replace(outcome, follow_ups=tuple(follow_ups))
 
 

@@ -93,13 +93,11 @@ class Traffic:
             for number in itertools.count():
                 if self._stop.is_set():
                     return
-                if (changed := self._kubeconfig.stat().st_mtime_ns) != loaded_mtime:
-                    await client.reload(config.load_kubeconfig(str(self._kubeconfig)))
-                    loaded_mtime = changed
+                loaded_mtime = await self._reload(client, loaded_mtime)
                 map_name = f"{name}-{number // BLOCK}"
                 try:
                     if number % BLOCK == 0:
-                        await self._create_config_map(client, map_name)
+                        await self._create_config_map(client, map_name, loaded_mtime)
                     body = f'{{"data":{{"{number}":""}}}}'.encode()
                     await client.raw(
                         "PATCH",
@@ -119,7 +117,13 @@ class Traffic:
                     due += 1 / PACE
                 await asyncio.sleep(due - time.perf_counter())
 
-    async def _create_config_map(self, client: rest.Client, name: str) -> None:
+    async def _reload(self, client: rest.Client, loaded_mtime: int) -> int:
+        """Reload the kubeconfig if it has changed, and return its modification time."""
+        if (mtime := self._kubeconfig.stat().st_mtime_ns) != loaded_mtime:
+            await client.reload(config.load_kubeconfig(str(self._kubeconfig)))
+        return mtime
+
+    async def _create_config_map(self, client: rest.Client, name: str, loaded_mtime: int) -> None:
         """Create the next ConfigMap, retrying until it succeeds."""
         empty = {
             "apiVersion": "v1",
@@ -127,6 +131,7 @@ class Traffic:
             "metadata": {"name": name, "namespace": self._namespace},
         }
         while not self._stop.is_set():
+            loaded_mtime = await self._reload(client, loaded_mtime)
             try:
                 await client.create(resources.CONFIG_MAPS, empty)
                 return

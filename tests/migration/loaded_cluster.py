@@ -10,6 +10,7 @@ import contextlib
 import copy
 import re
 import subprocess
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from tests.e2e.cluster import (
     container,
     eventually,
     kubeforge_command,
+    run,
     service,
     web_deployment,
     workload,
@@ -141,7 +143,13 @@ class LoadedCluster:
                 assert process.returncode == 0, output
                 return output
             print(f"killed in {step}: {output.splitlines()[-1]}", flush=True)
+            # The machines release the lock when they notice that the connection is gone.
+            eventually(self._is_unlocked, seconds=120, what="the end of the killed run's lock")
         raise AssertionError("the migration does not end")
+
+    def _is_unlocked(self) -> bool:
+        command = (*kubeforge_command(), "state", "pull", "-i", self.cluster.inventory)
+        return "has been running" not in run(*command, expect=None).stderr
 
     def start_load(self) -> None:
         cluster = self.cluster
@@ -174,10 +182,14 @@ class LoadedCluster:
         port = cluster.get("service", "web", namespace=NAMESPACE)["spec"]["ports"][0]["nodePort"]
         for name in ("client", "stranger"):
             self._take_results(name)
+        # The keys of an earlier block would hide lost writes.
+        cluster.kubectl("-n", NAMESPACE, "delete", "cm", "--field-selector=metadata.name!=kube-root-ca.crt")
         with Traffic(
             cluster.kubeconfig, NAMESPACE, cluster.addresses["w1"], port, writes=4, questions=1
         ) as api:
             yield
+            ended_at = time.perf_counter()
+        assert api.written[-1] >= ended_at - longest_write_gap, f"writes have stopped: {api.errors}"
         requests = self._take_results("client")
         print(f"{len(requests)} requests; longest write gap {api.longest_write_gap:.1f} s", flush=True)
         assert requests and [line for line in requests if not line.startswith("ok")] == []

@@ -128,7 +128,7 @@ def plan_adaptation(
     if adaptation.problems:
         raise InvalidBackup(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(adaptation.problems)}",
-            hint="create the new cluster with the old one's `service_cidr`",
+            hint="give this cluster the old one's `service_cidr` first",
         )
     if keeps_old_keys:
         warnings = list(adaptation.notes)

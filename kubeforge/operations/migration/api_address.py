@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shlex
 import socket
 from collections.abc import Iterator, Mapping, Sequence
@@ -43,9 +44,8 @@ class ApiAddress(interface.Kind):
             return None
         # A machine that is ahead of the others does not decide.
         url = next((url for url in urls if url != inventory.api_url), inventory.api_url)
-        holders = {name: fact for name, fact in members.items() if fact.api.vip}
-        api = inventory.settings.api
-        vip = next((fact.api.vip for fact in holders.values()), "")
+        api, vip = inventory.settings.api, _running_vip(inventory, members, url)
+        holders = {name: fact for name, fact in members.items() if vip and fact.api.vip == vip}
         if vip == str(api.vip or ""):
             return api_endpoint.to_values(url, vip, api.vip_interface)
         other_interfaces = (
@@ -75,8 +75,14 @@ class ApiAddress(interface.Kind):
         if not old.vip and any("load_balancer" in member.groups for member in leaving):
             return False  # They may have had a virtual IP, which moves to other machines.
         api_servers = {machine.address for machine in inventory.control_plane}
-        if {old.host, new.host} <= api_servers and old.port != new.port and not inventory.load_balancer:
+        secure_port = inventory.settings.component_flags.get("kube-apiserver", {}).get("secure-port")
+        is_direct = {old.host, new.host} <= api_servers or secure_port == str(new.port)
+        if is_direct and old.port != new.port and not inventory.load_balancer:
             return False  # An API server has only one port.
+        if old.vip and not new.vip and (old.host, old.port) == (new.host, new.port):
+            with contextlib.suppress(OSError):
+                if str(old.vip) not in _resolve(old.host):
+                    return False  # No client uses the virtual IP.
         return _accepts_connections(old.host, old.port)
 
     def problems(
@@ -132,6 +138,25 @@ class ApiAddress(interface.Kind):
             )
 
 
+def _running_vip(inventory: model.Inventory, members: Mapping[str, facts.Facts], url: str) -> str:
+    """Return the virtual IP in use. Earlier releases left keepalived's files on former load balancers."""
+    configured = [fact.api.vip for fact in members.values() if fact.api.vip]
+    held = [vip for vip in configured if any(fact.host.interface_of(vip) for fact in members.values())]
+    wanted, host = str(inventory.settings.api.vip or ""), url.removeprefix("https://").rpartition(":")[0]
+    if url != inventory.api_url:
+        return host.strip("[]") if host.strip("[]") in configured else next(iter([*held, *configured]), "")
+    if wanted in configured:
+        return wanted
+    # A run with --limit may not have asked any load balancer.
+    is_known = any(machine.name in members for machine in inventory.load_balancer)
+    return next(iter(held), "" if is_known else wanted)
+
+
+def _resolve(host: str) -> set[str]:
+    """Raises: OSError."""
+    return {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+
+
 def _accepts_connections(host: str, port: int) -> bool:
     for _ in range(_CONNECT_ATTEMPTS):
         try:
@@ -182,7 +207,7 @@ def _require_name_has_moved(run: interface.Run) -> None:
     if not old.vip or old.vip == new.vip:
         return
     try:
-        addresses = {entry[4][0] for entry in socket.getaddrinfo(new.host, new.port)}
+        addresses = _resolve(new.host)
     except OSError as error:
         raise errors.VerifyError(
             f"api.host {new.host} cannot be resolved: {error}",

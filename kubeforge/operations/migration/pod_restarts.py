@@ -51,7 +51,11 @@ def list_names(names: Iterable[object]) -> str:
 
 def unmanaged_pod_problems(pods: Iterable[Object]) -> list[str]:
     """Return an error if nothing would recreate some of the pods that have to be replaced."""
-    names = [meta.key_of(pod) for pod in pods if is_running(pod) and not meta.controller_of(pod)]
+    names = [
+        meta.key_of(pod)
+        for pod in pods
+        if is_running(pod) and not meta.controller_of(pod) and not meta.is_deleting(pod)
+    ]
     if not names:
         return []
     return [

@@ -94,6 +94,14 @@ def remaining_steps(record: Record, wanted: model.Inventory) -> list[ScheduledSt
     return steps[phases.index(first_phase) if first_phase in phases else 0 :]
 
 
+def current_inventory(record: Record | None, wanted: model.Inventory) -> model.Inventory:
+    """Return the inventory that `up` would apply next.
+
+    Raises: errors.KubeforgeError.
+    """
+    return remaining_steps(record, wanted)[0].inventory(wanted) if record else wanted
+
+
 def _changed_again(change: interface.Change) -> errors.ConfigError:
     return errors.ConfigError(
         [f"the change of {change} is not finished, and the inventory has neither the old nor the new values"],

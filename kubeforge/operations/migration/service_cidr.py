@@ -130,7 +130,7 @@ class ServiceCidr(interface.Kind):
         yield from cidr_overlaps.service_range_errors(inventory, members, old, new)
         if _only_grows(change):
             return
-        target = _target(change, inventory)
+        target = _target(change, inventory, state)
         services, pods = _call(state, _list_services_and_pods)
         yield from pod_restarts.unmanaged_pod_problems(pods)
         moving = [service for service in services if target.must_move(service)]
@@ -157,7 +157,7 @@ class ServiceCidr(interface.Kind):
     ) -> Iterator[str]:
         if _only_grows(change):
             return
-        target = _target(change, inventory)
+        target = _target(change, inventory, state)
         services, pods = _call(state, _list_services_and_pods)
         moving = [
             item for item in services if target.must_move(item) and meta.key_of(item) not in target.fixed
@@ -180,7 +180,9 @@ def _only_grows(change: interface.Change) -> bool:
     return is_contained and old.first[0] == new.first[0] and change.old[_DNS] == change.new[_DNS]
 
 
-def _target(change: interface.Change, inventory: model.Inventory) -> service_moves.Target:
+def _target(
+    change: interface.Change, inventory: model.Inventory, state: states.ClusterState
+) -> service_moves.Target:
     settings, new = inventory.settings, families.parse(change.new[_CIDR])
     fixed = {service_moves.API_SERVICE: new.first[1]}
     address = ipaddress.ip_address(change.new[_DNS])
@@ -193,6 +195,7 @@ def _target(change: interface.Change, inventory: model.Inventory) -> service_mov
         fixed=fixed,
         cluster_domain=settings.cluster_domain,
         pins_load_balancers=inventory.cloud_provider == "metal",
+        secret=(state.pki_dir / "sa.key").read_bytes(),
     )
 
 
@@ -234,8 +237,26 @@ def _call(state: states.ClusterState, requests: Callable[[rest.Client], Awaitabl
 
 
 def _move_services(run: interface.Run) -> None:
-    target = _target(run.change, run.inventory)
-    _call(run.state, lambda api: service_moves.move_services(api, target, run.reporter))
+    target = _target(run.change, run.inventory, run.state)
+    cidrs = run.change.new[_CIDR].split(",")
+
+    def is_usable(item: Object) -> bool:
+        is_ready = meta.is_condition_true(item, "Ready") and not meta.is_deleting(item)
+        return is_ready and item["spec"]["cidrs"] == cidrs
+
+    async def move(api: rest.Client) -> None:
+        # No Service may give up its address before it can get another.
+        timeout = ProgressTimeout(_REPLACEMENT_SECONDS)
+        while not any(map(is_usable, (await api.list(SERVICE_CIDRS)).items)):
+            if timeout.is_expired:
+                raise errors.VerifyError(
+                    f"no ServiceCIDR for {run.change.new[_CIDR]} is ready",
+                    hint="see why with: kubectl describe servicecidrs; then run kubeforge up again",
+                )
+            await asyncio.sleep(timeout.poll_interval)
+        await service_moves.move_services(api, target, run.reporter)
+
+    _call(run.state, move)
 
 
 def _replace_default(run: interface.Run) -> None:
@@ -277,19 +298,27 @@ def _replace_default(run: interface.Run) -> None:
 def _replace_pods(run: interface.Run) -> None:
     async def replace(api: rest.Client) -> None:
         # Services that were created since the last step must move before their clients restart.
-        await service_moves.move_services(api, _target(run.change, run.inventory), run.reporter)
+        await service_moves.move_services(api, _target(run.change, run.inventory, run.state), run.reporter)
         default: Object = await api.get(SERVICE_CIDRS, DEFAULT_SERVICE_CIDR)
         changed_at = default["metadata"]["creationTimestamp"]
+
+        def is_old(pod: Object) -> bool:
+            return bool(pod["metadata"]["creationTimestamp"] <= changed_at)
+
         await pod_restarts.replace_pods(
-            api, lambda pod: pod["metadata"]["creationTimestamp"] <= changed_at, run.reporter.step
+            api, lambda pod: is_old(pod) and bool(meta.controller_of(pod)), run.reporter.step
         )
+        # These were created or scheduled after the change had started. An eviction would lose them.
+        pods = (await api.list(PODS)).items
+        for problem in pod_restarts.unmanaged_pod_problems(filter(is_old, pods)):
+            run.reporter.note(f"warning: {problem}")
 
     _call(run.state, replace)
 
 
 def _release_old_addresses(run: interface.Run) -> None:
     async def release(api: rest.Client) -> None:
-        target = _target(run.change, run.inventory)
+        target = _target(run.change, run.inventory, run.state)
         await service_moves.move_services(api, target, run.reporter, keeps_old_ips=False)
         await service_moves.delete_aliases(api)
 

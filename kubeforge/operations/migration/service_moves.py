@@ -2,7 +2,8 @@
 
 A cluster IP cannot change, except by way of the type ExternalName. Unlike deleting the Service, that keeps
 its UID, and with it everything that it owns. The first update saves the spec in an annotation, so any later
-run can finish the move.
+run can finish the move. The annotation is signed, because tenants can write it, and what it contains is
+restored with the administrator's permissions.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import hashlib
+import hmac
 import ipaddress
 import itertools
 import json
@@ -39,11 +41,21 @@ _ALIAS_FIELDS = (
 )
 
 
+class _Saved(msgspec.Struct, frozen=True, kw_only=True):
+    """A Service before its move. `earlier_ips` are those that it had before a move that is being reversed."""
+
+    spec: Object
+    managed_fields: list[Object]
+    earlier_ips: list[str]
+    pinned_external_ips: list[str]
+
+
 class Target(msgspec.Struct, frozen=True, kw_only=True):
     """Where Services belong.
 
     Addresses in `old` move to `new`, unless they are in `kept`. `fixed` has the Services that need a
     particular address. `pins_load_balancers` says that `metal_load_balancer` assigns external addresses.
+    `secret` is the same on all admin hosts, and signs the annotation.
     """
 
     old: families.Networks
@@ -52,6 +64,19 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     fixed: Mapping[meta.ObjectKey, families.Address] = {}
     cluster_domain: str = "cluster.local"
     pins_load_balancers: bool = False
+    secret: bytes = b""
+
+    def sign(self, service: Object, text: str) -> str:
+        """Return the annotation's value, which is valid for this Service in this change and its reversal."""
+        subject = [SAVED_ANNOTATION, *sorted(map(str, (self.old, self.new))), meta.uid_of(service), text]
+        return f"{hmac.new(self.secret, json.dumps(subject).encode(), 'sha256').hexdigest()} {text}"
+
+    def saved(self, service: Object) -> _Saved | None:
+        """Return what an unfinished move has saved."""
+        value = meta.annotations_of(service).get(SAVED_ANNOTATION, "")
+        text = value.partition(" ")[2]
+        is_ours = text and hmac.compare_digest(value.encode(), self.sign(service, text).encode())
+        return msgspec.json.decode(text, type=_Saved) if is_ours else None
 
     def is_outdated(self, key: meta.ObjectKey, address: families.Address) -> bool:
         if (fixed := self.fixed.get(key)) and fixed.version == address.version:
@@ -62,7 +87,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     def must_move(self, service: Object) -> bool:
         key = meta.key_of(service)
         return not is_alias(service) and (
-            SAVED_ANNOTATION in meta.annotations_of(service)
+            self.saved(service) is not None
             or any(self.is_outdated(key, address) for address in cluster_ips(service["spec"]))
         )
 
@@ -112,6 +137,12 @@ async def move_services(
     for _ in range(10):
         services = (await api.list(SERVICES)).items
         if not (outdated := [meta.key_of(service) for service in services if target.must_move(service)]):
+            for service in services:
+                if SAVED_ANNOTATION in meta.annotations_of(service):
+                    reporter.note(
+                        f"warning: Service {meta.key_of(service)} has an annotation {SAVED_ANNOTATION} that "
+                        "KubeForge did not write, which is ignored"
+                    )
             return
         mover = _Mover(api, target, reporter.note, services, keeps_old_ips=keeps_old_ips)
         for number, key in enumerate(outdated, 1):
@@ -146,15 +177,6 @@ async def _get_service(api: rest.Client, key: meta.ObjectKey) -> Object | None:
         raise
 
 
-class _Saved(msgspec.Struct, frozen=True, kw_only=True):
-    """A Service before its move. `earlier_ips` are those that it had before a move that is being reversed."""
-
-    spec: Object
-    managed_fields: list[Object]
-    earlier_ips: list[str]
-    pinned_external_ips: list[str]
-
-
 class _Mover:
     def __init__(
         self,
@@ -185,6 +207,8 @@ class _Mover:
                 if "already allocated" in problem:
                     services = (await self._api.list(SERVICES)).items
                     self._used = {address for item in services for address in cluster_ips(item["spec"])}
+                elif "exceeded quota" in problem:
+                    pass  # A quota still counts the load balancer or node ports that were just released.
                 elif error.code in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
                     break
             await asyncio.sleep(timeout.poll_interval)
@@ -195,18 +219,11 @@ class _Mover:
 
     async def _advance(self, service: Object) -> str:
         """Make the next update. Return what there is to wait for, if anything."""
-        if not (text := meta.annotations_of(service).get(SAVED_ANNOTATION)):
+        if not (saved := self._target.saved(service)):
             await self._release_address(service)
-            return ""
-        try:
-            saved = msgspec.json.decode(text, type=_Saved)
-        except msgspec.DecodeError as error:
-            raise errors.VerifyError(
-                f"the annotation {SAVED_ANNOTATION} of Service {meta.key_of(service)} is damaged: {error}",
-                hint="apply that Service's manifest again, remove the annotation, and run kubeforge up again",
-            ) from error
-        if service["spec"]["type"] == "ExternalName":
-            await self._replace_alias(service, saved)
+        elif service["spec"]["type"] == "ExternalName":
+            if problem := await self._replace_alias(service, saved):
+                return problem
             await self._take_address(service, saved)
         elif (
             saved.pinned_external_ips
@@ -220,6 +237,14 @@ class _Mover:
 
     async def _release_address(self, service: Object) -> None:
         key, annotations = meta.key_of(service), dict(meta.annotations_of(service))
+        # A policy that is newer than the Service might not let it have its spec back.
+        await self._api.raw(
+            "PUT",
+            SERVICES.path(key.namespace, key.name),
+            params={"dryRun": "All"},
+            body=msgspec.json.encode(service),
+            content_type="application/json",
+        )
         alias = await _get_service(self._api, key._replace(name=alias_name(key.name)))
         can_pin = self._target.pins_load_balancers and is_metal_service(service)
         pins = (
@@ -233,7 +258,7 @@ class _Mover:
             earlier_ips=alias["spec"].get("clusterIPs", []) if alias else [],
             pinned_external_ips=pins,
         )
-        annotations[SAVED_ANNOTATION] = json.dumps(msgspec.to_builtins(saved))
+        annotations[SAVED_ANNOTATION] = self._target.sign(service, json.dumps(msgspec.to_builtins(saved)))
         if pins:
             annotations[load_balancer_annotations.ADDRESSES] = ",".join(pins)
         # With its selector and ports, the Service keeps its EndpointSlices.
@@ -248,7 +273,8 @@ class _Mover:
         )
         self._used -= set(cluster_ips(saved.spec))
 
-    async def _replace_alias(self, service: Object, saved: _Saved) -> None:
+    async def _replace_alias(self, service: Object, saved: _Saved) -> str:
+        """Serve the old addresses. Return what there is to wait for, if anything."""
         key = meta.key_of(service)
         alias_key = key._replace(name=alias_name(key.name))
         alias = await _get_service(self._api, alias_key)
@@ -259,7 +285,7 @@ class _Mover:
             self._used -= set(cluster_ips(alias["spec"]))
             alias = None
         if not (moving and self._keeps_old_ips):
-            return
+            return ""
         try:
             alias = alias or await self._api.create(SERVICES, _alias(key, saved.spec, moving))
             self._used |= set(cluster_ips(alias["spec"]))
@@ -268,7 +294,23 @@ class _Mover:
         except api_errors.StatusError as error:
             if error.code >= HTTPStatus.TOO_MANY_REQUESTS:
                 raise
+            if "already allocated" in error.message and (holder := await self._take_back(moving)):
+                return f"Service {holder} has taken its old address"
             self._note(f"warning: the old address of Service {key} stops working now: {error.message}")
+        return ""
+
+    async def _take_back(self, addresses: Sequence[families.Address]) -> meta.ObjectKey | None:
+        """Move a Service off an address that was free for a moment, or it would get another's traffic."""
+        services = (await self._api.list(SERVICES)).items
+        for holder in services:
+            if set(addresses) & set(cluster_ips(holder["spec"])):
+                key = meta.key_of(holder)
+                if is_alias(holder):
+                    await _delete_service(self._api, key)
+                else:
+                    await _Mover(self._api, self._target, self._note, services, keeps_old_ips=False).move(key)
+                return key
+        return None
 
     async def _copy_endpoints(self, key: meta.ObjectKey, alias: Object) -> None:
         name, selector = meta.name_of(alias), f"{_SERVICE_NAME_LABEL}={key.name}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from control_plane.api import errors as api_errors
-from control_plane.api.meta import Object
+from control_plane.api.meta import Object, is_deleting
 from control_plane.client import rest
 from kubeforge.stages.builtin_objects import applying, field_ownership, manifests
 
@@ -58,7 +58,10 @@ async def unwanted_objects(api: rest.Client, desired: Iterable[Object]) -> list[
                 if not api_errors.is_not_found(error):
                     raise
                 continue
-            found += [{**item, "apiVersion": api_version, "kind": kind} for item in items]
+            # A deleted ServiceCIDR stays for as long as Services have addresses in it.
+            found += [
+                {**item, "apiVersion": api_version, "kind": kind} for item in items if not is_deleting(item)
+            ]
     return [obj for obj in found if _is_recorded(obj) and manifests.display_name(obj) not in desired_names]
 
 

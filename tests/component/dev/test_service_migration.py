@@ -15,7 +15,7 @@ from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.config import families
 from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.builtin_objects import admin_client, applying, manifests, pruning
 from kubeforge.state import local as states
 from tests.e2e.cluster import service, workload
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
@@ -36,6 +36,7 @@ class Site:
         self.kubectl = kubectl
         self.state = states.ClusterState(directory / "state")
         states.write_atomic(self.state.super_admin_kubeconfig, running.kubeconfig.read_bytes())
+        states.write_atomic(self.state.pki_dir / "sa.key", "secret")
         self.inventory = load_inventory(directory, service_cidr=NEW)
         for name, cidr in (("old", OLD), ("new", NEW)):
             spec = {"metadata": {"name": name}, "spec": {"cidrs": [cidr]}}
@@ -154,6 +155,81 @@ def test_move_continues_or_returns_after_an_interruption_at_any_request(site: Si
             site.call(service_moves.delete_aliases)
             after = site.services()["web"]
             assert (without_address(after), after["spec"]) == (without_address(before), before["spec"])
+
+
+def test_tenant_cannot_make_the_administrator_write_a_spec(site: Site) -> None:
+    spec = service("forged", type="ClusterIP", clusterIPs=["10.96.0.99"], externalIPs=["192.0.2.9"])["spec"]
+    saved = {"spec": spec, "managed_fields": [], "earlier_ips": [], "pinned_external_ips": []}
+    for name, text in (("forged", json.dumps(saved)), ("damaged", "{")):
+        item = service(name, type="ExternalName", externalName="example.com")
+        item["metadata"]["annotations"] = {service_moves.SAVED_ANNOTATION: text}
+        site.kubectl.apply(item)
+    before = site.services()
+    site.act("move", "before")
+    after = site.services()
+    assert [after["forged"], after["damaged"]] == [before["forged"], before["damaged"]]
+    assert after["web"]["spec"]["clusterIP"].startswith("172.20.")
+
+
+@pytest.mark.parametrize("thief", ["before-web", "when-web-is-done"])
+def test_old_address_that_another_service_took_is_taken_back(site: Site, monkeypatch, thief: str) -> None:
+    address, create = site.services()["web"]["spec"]["clusterIP"], rest.Client.create
+
+    async def interrupt_alias(self, resource, body, *arguments, **options):
+        if body["metadata"]["name"] == service_moves.alias_name("web"):
+            raise InterruptedError
+        return await create(self, resource, body, *arguments, **options)
+
+    with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+        patch.setattr(rest.Client, "create", interrupt_alias)
+        site.act("move", "before")
+    site.kubectl.apply(service(thief, clusterIP=address))
+    site.act("move", "before")
+    holders = [name for name, item in site.services().items() if item["spec"]["clusterIP"] == address]
+    assert holders == [service_moves.alias_name("web")]
+
+
+def test_service_that_a_policy_would_not_let_return_is_not_touched(site: Site) -> None:
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["services"]}
+    policy = {
+        "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "object.spec.type != 'NodePort'", "reason": "Forbidden"}],
+    }
+    binding = {"policyName": "no-node-ports", "validationActions": ["Deny"]}
+    for kind, spec in (("ValidatingAdmissionPolicy", policy), ("ValidatingAdmissionPolicyBinding", binding)):
+        item = {"kind": kind, "metadata": {"name": "no-node-ports"}, "spec": spec}
+        site.kubectl.apply({"apiVersion": "admissionregistration.k8s.io/v1", **item})
+    before = site.services()["web"]
+    with pytest.raises(errors.VerifyError, match=r"default/web.*no-node-ports"):
+        site.act("move", "before")
+    assert site.services()["web"] == before
+
+
+def test_pod_without_a_controller_that_came_later_is_kept(site: Site) -> None:
+    site.kubectl("run", "late", "--image=web")
+    site.kubectl.wait("pod/late", "condition=Ready")
+    for name, when in (("move", "before"), ("move", "after"), ("restart", "after")):
+        site.act(name, when)
+    assert not meta.is_deleting(site.get("pod", "late"))
+
+
+def test_removed_range_that_is_still_in_use_is_pruned_once(site: Site) -> None:
+    extra = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "ServiceCIDR",
+        "metadata": {"name": "extra", "labels": dict([manifests.MANAGED_BY_LABEL])},
+        "spec": {"cidrs": ["172.30.0.0/24"]},
+    }
+    site.call(lambda api: applying.create(api, extra, applying.BUILTIN_MANAGER))
+    site.kubectl.wait("servicecidr/extra", "condition=Ready")
+    site.kubectl.apply(service("inside", clusterIP="172.30.0.5"))
+
+    def unwanted():
+        return list(map(meta.name_of, site.call(lambda api: pruning.unwanted_objects(api, ()))))
+
+    assert "extra" in unwanted()
+    site.kubectl("delete", "servicecidr/extra", "--wait=false")
+    assert meta.is_deleting(site.get("servicecidr", "extra")) and "extra" not in unwanted()
 
 
 def test_what_would_be_lost_blocks_the_change(site: Site) -> None:

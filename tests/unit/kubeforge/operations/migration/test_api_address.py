@@ -74,6 +74,43 @@ def test_unchanged_address_needs_no_migration(tmp_path) -> None:
     assert KIND.running(inventory, {"cp1": found}) == KIND.wanted(inventory)
 
 
+def test_limit_to_machines_without_the_virtual_ip_needs_no_migration(tmp_path) -> None:
+    inventory = load_inventory(tmp_path)
+    found = machine_facts(tmp_path, "https://10.88.0.9:6443")
+    assert KIND.running(inventory, {"w1": found}) == KIND.wanted(inventory)
+
+
+@pytest.mark.parametrize("api", [{"vip": "10.88.0.9"}, {"host": "10.88.0.9"}], ids=str)
+def test_configuration_that_an_earlier_release_left_behind_needs_no_migration(tmp_path, api) -> None:
+    inventory = load_inventory(tmp_path, load_balancers=1, api=api)
+    members = {"lb1": machine_facts(tmp_path, "https://10.88.0.9:6443", api.get("vip", ""))}
+    members = {"cp1": machine_facts(tmp_path, "https://10.88.0.9:6443", "10.88.0.8")} | members
+    assert KIND.running(inventory, members) == KIND.wanted(inventory)
+
+
+def test_virtual_ip_that_clients_use_is_the_old_one(tmp_path) -> None:
+    url = "https://10.88.0.7:6443"
+    found = {name: machine_facts(tmp_path, url, f"10.88.0.{n}") for name, n in (("cp1", 8), ("lb1", 7))}
+    assert KIND.running(load_inventory(tmp_path, load_balancers=1), found)["api.vip"] == "10.88.0.7"
+
+
+@pytest.mark.parametrize(("vip", "takes_steps"), [("127.0.0.1", True), ("10.88.0.8", False)])
+def test_virtual_ip_that_no_client_uses_is_removed_in_one_rollout(tmp_path, vip, takes_steps) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        inventory = load_inventory(tmp_path, api={"host": "localhost", "port": server.getsockname()[1]})
+        change = change_to(inventory, inventory.api_url, vip)
+        assert KIND.takes_steps(change, inventory, states.ClusterState(tmp_path / "state")) == takes_steps
+
+
+def test_new_port_of_the_api_servers_themselves_takes_one_rollout(tmp_path) -> None:
+    flags = {"kube-apiserver": {"secure-port": "8443"}}
+    api = {"host": "localhost", "port": 8443}
+    inventory = load_inventory(tmp_path, control_planes=1, api=api, component_flags=flags)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        change = change_to(inventory, f"https://localhost:{server.getsockname()[1]}")
+        assert not KIND.takes_steps(change, inventory, states.ClusterState(tmp_path / "state"))
+
+
 def test_both_addresses_are_served_until_clients_have_moved(tmp_path) -> None:
     steps = step_inventories(load_inventory(tmp_path), "https://10.88.0.8:8443", "10.88.0.8")
     old, new = ("10.88.0.8", 8443), ("10.88.0.9", 6443)
@@ -110,6 +147,13 @@ def test_api_server_takes_all_addresses_only_after_haproxy_has_stopped(tmp_path,
         return bool(list(port_conflicts.describe_port_conflicts(wanted, haproxy)))
 
     assert [conflicts(step) for step in (*steps, inventory)] == [False, False, False, True]
+
+
+def test_address_that_reached_the_api_servers_directly_keeps_working(tmp_path) -> None:
+    """With kube-vip, the API server itself listens on the address, until it has to make way for HAProxy."""
+    steps = step_inventories(load_inventory(tmp_path), "https://10.88.0.8:6443")
+    both = {("10.88.0.8", 6443), ("127.0.0.1", 6443), ("10.88.0.9", 6443)}
+    assert [set(listeners(step)[0]) for step in steps] == [both, both, {("10.88.0.9", 6443)}]
 
 
 def test_dedicated_load_balancers_bind_each_port_once(tmp_path) -> None:

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import io
 
+import msgspec
 import pytest
 
 from kubeforge import errors, progress
+from kubeforge.cli import common, rollback, rotate
 from kubeforge.config import api_endpoint
 from kubeforge.operations.migration import interface, kinds, record, schedule
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.converge import selection
 from kubeforge.stages.pki import apiserver_sans
 from kubeforge.stages.preflight import facts, immutable_settings
+from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
 from kubeforge.state.remote import archive
 from kubeforge.workflows import migration, pipeline
@@ -143,6 +148,39 @@ def test_watch_and_reversals_need_the_flag(tmp_path, interrupted, cidr, consent)
     with pytest.raises(errors.MachineError, match="restarts pods") as raised:
         migration.run(interrupted, load_inventory(tmp_path, service_cidr=cidr), None, consent=consent)
     assert "--allow-pod-restarts" in raised.value.hint
+
+
+@pytest.mark.parametrize(
+    "command", [lambda: rollback.rollback(yes=True), lambda: rotate.rotate("all")], ids=["rollback", "rotate"]
+)
+def test_commands_stop_before_they_change_anything(tmp_path, interrupted, monkeypatch, command) -> None:
+    inventory = load_inventory(tmp_path, service_cidr=NEW)
+    monkeypatch.setattr(common, "open_cluster", lambda _: (inventory, interrupted.state))
+    monkeypatch.setattr(common, "require_converged", lambda *_: None)
+    monkeypatch.setattr(common, "working", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(preflight, "run", None)  # These machines do not exist.
+    with pytest.raises(errors.StateError, match="is not finished"):
+        command()
+    assert [path.name for path in interrupted.state.root.iterdir()] == ["migration.json"]
+
+
+def test_restore_can_install_machines_during_a_migration(tmp_path, interrupted) -> None:
+    wanted = load_inventory(tmp_path, service_cidr=OLD)
+    inventory = schedule.current_inventory(record.read(interrupted.state), wanted)
+    assert list(map(str, pipeline.run(interrupted, inventory, ()).inventory.service_cidrs)) == [OLD, NEW]
+
+
+def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted, monkeypatch) -> None:
+    def fail(context, outcome):
+        raise errors.VerifyError("an add-on is broken")
+
+    record.write(interrupted.state, record.Record(changes=(API,), step="remove"))
+    monkeypatch.setattr(migration, "_run_step", lambda *_: None)
+    output = io.StringIO()
+    context = msgspec.structs.replace(interrupted, reporter=progress.PlainReporter(output))
+    with pytest.raises(errors.VerifyError):
+        migration.run(context, load_inventory(tmp_path), None, (pipeline.Stage("verify", fail, str),))
+    assert "--server=https://10.88.0.9:6443" in output.getvalue()
 
 
 def test_limit_is_refused(tmp_path, interrupted) -> None:
