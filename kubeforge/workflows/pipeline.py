@@ -14,6 +14,7 @@ import msgspec
 from kubeforge import errors
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
+from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.workflows import installation, preparation
 from kubeforge.workflows.context import Context as Context
@@ -204,6 +205,10 @@ def run(
         context.reporter.stage_started(stage.name)
         try:
             outcome = stage.run(context, outcome)
+        except migration_kinds.MigrationNeeded:
+            seconds = time.monotonic() - started_at
+            context.reporter.stage_ended(stage.name, seconds, "found a change that takes several steps")
+            raise
         except BaseException:
             context.reporter.stage_failed(stage.name, time.monotonic() - started_at)
             raise
