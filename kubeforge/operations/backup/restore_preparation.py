@@ -11,7 +11,7 @@ import msgspec
 from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
-from kubeforge.inventory import model
+from kubeforge.inventory import model, node_cidrs
 from kubeforge.operations.backup import restored_objects
 from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
@@ -112,7 +112,7 @@ def plan_adaptation(
         authority=(state.pki_dir / "ca.crt").read_text(),
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
-        all_pod_cidrs=settings.pod_cidr.all_networks,
+        all_pod_cidrs=settings.pod_cidr.all_networks if node_cidrs.are_in_pod_cidr(settings) else (),
         service_cidr=settings.service_cidr.first,
         keys=given if keeps_old_keys and given else managed_keys,
         custom_encryption=has_custom_encryption,

@@ -174,7 +174,9 @@ class _NodeRun:
 
     def finish(self) -> None:
         state, change = self._run.state, self._change
-        if change.is_due(call(state, self._cordon)):
+        node = call(state, self._cordon)
+        self._warn_of_unmanaged_pods(call(state, self._list_pods))
+        if change.is_due(node):
             call(state, self._move_pods_away)
         static_pods = call(state, self._list_static_pods)
         self._report("changing the node")
@@ -191,6 +193,18 @@ class _NodeRun:
 
     def _report(self, message: str) -> None:
         self._run.reporter.step(self._name, message)
+
+    def _warn_of_unmanaged_pods(self, pods: Iterable[Object]) -> None:
+        """They started after the checks. Stopping for them would let a CI system block every run."""
+        if names := [
+            meta.key_of(pod)
+            for pod in filter(pod_restarts.is_running, pods)
+            if self._is_outdated_here(pod) and not meta.controller_of(pod) and not pod_restarts.is_static(pod)
+        ]:
+            self._run.reporter.note(
+                "warning: these pods are evicted, and no controller will recreate them: "
+                + ", ".join(map(str, names))
+            )
 
     def _is_outdated_here(self, pod: Object) -> bool:
         return pod["spec"].get("nodeName") == self._name and self._change.is_outdated(pod)

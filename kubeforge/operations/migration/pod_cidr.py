@@ -18,7 +18,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS, GroupVersionResource
 from kubeforge.config import families, network_plugins
-from kubeforge.inventory import model, upstream
+from kubeforge.inventory import model, node_cidrs, upstream
 from kubeforge.operations.migration import interface, node_by_node, pod_restarts
 from kubeforge.operations.migration import pod_cidr_calico as calico
 from kubeforge.operations.migration import pod_cidr_checks as checks
@@ -59,7 +59,7 @@ class PodCidr(interface.Kind):
             cidrs = families.parse(text)
         except ValueError:
             return None
-        resizes = inventory.allows_pod_restarts and ranges.can_resize_nodes(settings)
+        resizes = inventory.allows_pod_restarts and node_cidrs.can_be_resized(settings)
         if cidrs.ip_versions != settings.pod_cidr.ip_versions or (cidrs == settings.pod_cidr and not resizes):
             return None
         values = self.wanted(inventory) | {ranges.CIDR: str(cidrs)}
@@ -146,8 +146,7 @@ def _node_masks(members: Iterable[facts.Facts], version: int) -> list[str]:
 
 def _assign_missing_ranges(run: interface.Run, values: interface.Values) -> None:
     settings = run.inventory.settings
-    flags = settings.component_flags.get("kube-controller-manager", {})
-    if flags.get("allocate-node-cidrs", "").lower() != "false":
+    if node_cidrs.are_in_pod_cidr(settings):
         call(run.state, lambda api: nodes.assign_missing_ranges(api, ranges.Target.of(values, settings)))
 
 
@@ -230,7 +229,7 @@ class _Move:
             lambda api: nodes.give_new_ranges(
                 api, name, self._new, resources, keeps_previous=self._is_built_in
             ),
-            "run kubeforge up again at once; a Node that is missing is saved in the ConfigMap "
+            "run kubeforge up again at once; a Node that is missing is saved in the Secret "
             f"{nodes.NAMESPACE}/{nodes.RECORD}, and its pods are deleted after a minute",
         )
         self._note_ranges(node)

@@ -1,11 +1,14 @@
 """Recreates a Node with other podCIDRs, which are immutable.
 
-The new Node is first saved in a ConfigMap, so that any admin host can create it after an interruption. The
-objects that the Node owns are detached meanwhile, or the garbage collector would delete them.
+The new Node is first saved in a Secret, so that any admin host can create it after an interruption. Whoever
+can write that record directs the administrator's client, and many add-ons may write ConfigMaps in
+kube-system. The objects that the Node owns are detached meanwhile, or the garbage collector would delete
+them.
 """
 
 from __future__ import annotations
 
+import base64
 import json
 from collections.abc import AsyncIterator, Collection, Sequence
 from http import HTTPStatus
@@ -15,7 +18,15 @@ import msgspec
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
-from control_plane.api.resources import CONFIG_MAPS, CSI_NODES, LEASES, NODES, PODS, GroupVersionResource
+from control_plane.api.resources import (
+    API_SERVICES,
+    CSI_NODES,
+    LEASES,
+    NODES,
+    PODS,
+    SECRETS,
+    GroupVersionResource,
+)
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.operations.migration import pod_cidr_ranges as ranges
@@ -24,6 +35,7 @@ RECORD = "kubeforge-node-replacement"
 NAMESPACE = "kube-system"
 _ATTEMPTS = 8
 _PAGE_SIZE = 500
+_DOWN = (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.NOT_FOUND)
 _KEPT_METADATA = ("name", "labels", "annotations", "ownerReferences", "managedFields")
 
 
@@ -45,15 +57,24 @@ class _Record(msgspec.Struct, frozen=True):
 async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource]:
     """Return the resources that have objects which belong to Nodes. This reads all objects' metadata."""
     groups = json.loads(await api.raw("GET", "/apis"))["groups"]
+    aggregated = {
+        f"{item['spec'].get('group', '')}/{item['spec']['version']}"
+        for item in (await api.list(API_SERVICES)).items
+        if item["spec"].get("service")
+    }
     found = {LEASES, CSI_NODES, PODS}
-    for api_version in ("v1", *(group["preferredVersion"]["groupVersion"] for group in groups)):
+    seen = {(resource.group, resource.resource) for resource in found}
+    # A resource need not be in its group's preferred version, which comes first.
+    for api_version in ("v1", *(entry["groupVersion"] for group in groups for entry in group["versions"])):
         try:
-            for resource in await _discover(api, api_version) - found:
-                if [obj async for obj in _list(api, resource) if _node_references(obj)]:
-                    found.add(resource)
+            for resource in await _discover(api, api_version):
+                if (key := (resource.group, resource.resource)) not in seen:
+                    seen.add(key)
+                    if [obj async for obj in _list(api, resource) if _node_references(obj)]:
+                        found.add(resource)
         except api_errors.StatusError as error:
-            # The garbage collector cannot use an aggregated API that is down either.
-            if error.code not in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.NOT_FOUND):
+            # A metrics server that is down must not block the change. Any other gap could lose objects.
+            if api_version not in aggregated or error.code not in _DOWN:
                 raise
     return found
 
@@ -107,6 +128,7 @@ async def give_new_ranges(
             for resource in resources
             async for obj in _list(api, resource)
             for reference in _node_references(obj, name)
+            if reference["uid"] == meta.uid_of(node)
         ]
         nodes = (await api.list(NODES)).items
         node = await api.get(NODES, name)
@@ -141,8 +163,8 @@ def _previous_labels(node: Object) -> list[str]:
 
 
 async def _replace(api: rest.Client, old_node: Object, record: _Record) -> None:
-    data = {"record": msgspec.json.encode(record).decode()}
-    await api.create(CONFIG_MAPS, {"metadata": {"name": RECORD}, "data": data}, NAMESPACE)
+    data = {"record": base64.b64encode(msgspec.json.encode(record)).decode()}
+    await api.create(SECRETS, {"metadata": {"name": RECORD}, "data": data}, NAMESPACE)
     for dependent in record.dependents:
         await _set_owner(api, dependent, "")
     name, version = meta.name_of(old_node), meta.resource_version_of(old_node)
@@ -166,24 +188,37 @@ async def _create(api: rest.Client, node: Object) -> None:
 async def finish_replacement(api: rest.Client) -> None:
     """Create the saved Node if it is missing, and give it its objects back. The old Node may still exist.
 
-    Raises: rest.Unavailable, api_errors.StatusError.
+    Raises: errors.VerifyError, rest.Unavailable, api_errors.StatusError.
     """
-    if not (config_map := await _get(api, CONFIG_MAPS, RECORD, NAMESPACE)):
+    if not (secret := await _get(api, SECRETS, RECORD, NAMESPACE)):
         return
-    record = msgspec.json.decode(config_map["data"]["record"], type=_Record)
+    record = msgspec.json.decode(base64.b64decode(secret["data"]["record"]), type=_Record)
     name = meta.name_of(record.node)
     await _create(api, record.node)
     node = await api.get(NODES, name)
-    if not node_addresses.pod_cidrs(node):
-        # A kubelet that started while there was no Node has registered a bare one.
-        saved = {key: record.node["metadata"].get(key) or {} for key in ("labels", "annotations")}
-        await api.patch(NODES, name, {"metadata": saved, "spec": record.node["spec"]})
-    if meta.uid_of(node) != record.old_uid and (managers := record.node["metadata"].get("managedFields")):
-        # Creating it made us the manager of every field, which would conflict with server-side apply.
-        await api.patch(NODES, name, {"metadata": {"managedFields": managers}})
+    if meta.uid_of(node) != record.old_uid:
+        await _apply_saved_node(api, node, record.node)
     for dependent in record.dependents:
         await _set_owner(api, dependent, meta.uid_of(node))
-    await api.delete(CONFIG_MAPS, RECORD, NAMESPACE)
+    await api.delete(SECRETS, RECORD, NAMESPACE)
+
+
+async def _apply_saved_node(api: rest.Client, node: Object, saved: Object) -> None:
+    """The kubelet may have been first to register the Node, with any range and without its taints."""
+    name, metadata = meta.name_of(node), saved["metadata"]
+    kept = {key: metadata.get(key) or {} for key in ("labels", "annotations")}
+    immutable = {key: node["spec"][key] for key in ("podCIDR", "podCIDRs") if key in node["spec"]}
+    patch = {"metadata": kept | {"ownerReferences": metadata.get("ownerReferences")}}
+    node = await api.patch(NODES, name, patch | {"spec": saved["spec"] | immutable})
+    if (cidrs := node_addresses.pod_cidrs(node)) != node_addresses.pod_cidrs(saved):
+        raise errors.VerifyError(
+            f"the Node {name} was registered with podCIDRs {','.join(cidrs)} instead of "
+            f"{','.join(node_addresses.pod_cidrs(saved))}, and may attract the traffic of other nodes' pods",
+            hint="find out who did that, delete the Node, and run kubeforge up again at once",
+        )
+    if managers := metadata.get("managedFields"):
+        # Creating it made us the manager of every field, which would conflict with server-side apply.
+        await api.patch(NODES, name, {"metadata": {"managedFields": managers}})
 
 
 async def _get(api: rest.Client, resource: GroupVersionResource, name: str, namespace: str) -> Object | None:
@@ -203,6 +238,8 @@ async def _set_owner(api: rest.Client, dependent: _Dependent, node_uid: str) -> 
         to_node = _node_references(obj, dependent.reference["name"])
         owners: list[Object] = [dict(owner) for owner in meta.owner_references(obj) if owner not in to_node]
         owners += [dependent.reference | {"uid": node_uid}] if node_uid else []
+        if owners == list(meta.owner_references(obj)):
+            return
         metadata = {"ownerReferences": owners or None, "resourceVersion": meta.resource_version_of(obj)}
         try:
             await api.patch(dependent.resource, dependent.name, {"metadata": metadata}, dependent.namespace)

@@ -10,8 +10,8 @@ import msgspec
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
 from kubeforge import errors
-from kubeforge.config import families, network_plugins, schema
-from kubeforge.inventory import clouds
+from kubeforge.config import families, schema
+from kubeforge.inventory import node_cidrs
 from kubeforge.operations.migration import interface
 
 CIDR = "pod_cidr"
@@ -24,11 +24,6 @@ def contains(outer: families.Network, inner: families.Network) -> bool:
 
 def overlaps(first: families.Network, second: families.Network) -> bool:
     return first.version == second.version and first.overlaps(second)
-
-
-def can_resize_nodes(settings: schema.ClusterSettings) -> bool:
-    """Return whether a mask size can apply to existing nodes. Otherwise it applies only to new ones."""
-    return not network_plugins.is_third_party(settings) and not clouds.is_cloud_provider(settings)
 
 
 def is_growth(change: interface.Change, settings: schema.ClusterSettings) -> bool:
@@ -70,7 +65,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         return cls(
             cidrs=families.parse(values[CIDR]).all_networks,
             masks={version: int(values[name]) for version, name in MASKS.items()},
-            resizes=can_resize_nodes(settings),
+            resizes=node_cidrs.can_be_resized(settings),
         )
 
     def has_address(self, address: families.Address) -> bool:

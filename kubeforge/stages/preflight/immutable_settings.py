@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping
 
 from kubeforge.config import network_plugins
-from kubeforge.inventory import clouds, model
+from kubeforge.inventory import model, node_cidrs
 from kubeforge.stages.preflight import facts
 
 _NETWORKS = ("pod_cidr", "service_cidr")
@@ -77,7 +77,7 @@ def changes_plugin(inventory: model.Inventory) -> bool:
 def mask_size_warnings(inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]) -> Iterator[str]:
     """Yield a warning if existing nodes keep ranges of another size than new nodes get."""
     settings = inventory.settings
-    if inventory.migration or network_plugins.is_third_party(settings) or clouds.is_cloud_provider(settings):
+    if inventory.migration or not node_cidrs.can_be_resized(settings):
         return
     for name, is_ipv6 in (("node_cidr_mask_size", False), ("node_cidr_mask_size_ipv6", True)):
         size = getattr(settings, name)

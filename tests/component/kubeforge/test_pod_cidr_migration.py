@@ -6,6 +6,7 @@ import contextlib
 import io
 import ipaddress
 import itertools
+import json
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -13,10 +14,12 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_addresses
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
+    API_SERVICES,
     CONFIG_MAPS,
     DAEMON_SETS,
     DEPLOYMENTS,
@@ -24,6 +27,7 @@ from control_plane.api.resources import (
     NODES,
     POD_DISRUPTION_BUDGETS,
     PODS,
+    SECRETS,
     GroupVersionResource,
 )
 from control_plane.client import rest
@@ -100,19 +104,20 @@ class Site:
             )
         )
 
-    def act(self, change: interface.Change) -> None:
-        """Runs the actions of all steps, without their rollouts."""
-        inventory = KIND.with_values(self.inventory, change.new)
+    def act(self, change: interface.Change) -> str:
+        """Runs the actions of all steps, without their rollouts, and returns their output."""
+        inventory, output = KIND.with_values(self.inventory, change.new), io.StringIO()
         run = interface.Run(
             change=change,
             inventory=inventory,
             state=self.state,
-            reporter=progress.PlainReporter(io.StringIO()),
+            reporter=progress.PlainReporter(output),
             roll_out=lambda _: pytest.fail("no rollout is needed for a node"),
         )
         for step in KIND.steps(change, inventory):
             for action in filter(None, (step.before, step.after)):
                 action(run)
+        return output.getvalue()
 
     def problems(self, change: interface.Change) -> str:
         return "\n".join(KIND.problems(change, KIND.with_values(self.inventory, change.new), self.state, {}))
@@ -250,7 +255,7 @@ def test_recreated_node_keeps_everything_after_a_kill_at_any_write(start: Start)
             owned_uid,
             [owner | {"uid": meta.uid_of(node)}],
         )
-        records = site.call(lambda api: api.list(CONFIG_MAPS, pod_cidr_nodes.NAMESPACE)).items
+        records = site.call(lambda api: api.list(SECRETS, pod_cidr_nodes.NAMESPACE)).items
         assert pod_cidr_nodes.RECORD not in map(meta.name_of, records)
     assert was_missing
 
@@ -260,9 +265,7 @@ def test_reversal_gives_an_interrupted_node_its_range_back_and_keeps_its_pods(st
     [name] = site.names
     site.add_workload("web", 2)
     uids, cidr = set(map(meta.uid_of, site.pods())), site.nodes()[name]["spec"]["podCIDR"]
-    with pytest.MonkeyPatch.context() as patches, pytest.raises(Killed):
-        kill_at_write(patches, lambda verb, resource: (verb, resource) == ("delete", NODES))
-        site.act(MOVE)
+    _kill_after_node_deletion(site, MOVE)
     # As a kubelet does that starts meanwhile.
     site.call(lambda api: api.create(NODES, {"metadata": {"name": name}}))
     site.call(pod_cidr_nodes.finish_replacement)
@@ -270,6 +273,80 @@ def test_reversal_gives_an_interrupted_node_its_range_back_and_keeps_its_pods(st
     site.act(MOVE.reverse())
     site.assert_moved_to(OLD)
     assert (set(map(meta.uid_of, site.pods())), site.nodes()[name]["spec"]["podCIDR"]) == (uids, cidr)
+
+
+def _kill_after_node_deletion(site: Site, change: interface.Change) -> None:
+    with pytest.MonkeyPatch.context() as patches, pytest.raises(Killed):
+        kill_at_write(patches, lambda verb, resource: (verb, resource) == ("delete", NODES))
+        site.act(change)
+
+
+def test_kubelet_that_registers_first_chooses_neither_its_range_nor_its_taints(start: Start) -> None:
+    site = start(1)
+    [name] = site.names
+    taint = {"key": "untrusted", "effect": "NoSchedule"}
+    site.call(lambda api: api.patch(NODES, name, {"spec": {"taints": [taint]}}))
+    _kill_after_node_deletion(site, MOVE)
+    site.call(lambda api: api.create(NODES, {"metadata": {"name": name}, "spec": {"podCIDRs": [NEW]}}))
+    with pytest.raises(errors.VerifyError, match=f"with podCIDRs {NEW} instead of 172.20.0.0/24"):
+        site.call(pod_cidr_nodes.finish_replacement)
+    assert taint in site.nodes()[name]["spec"]["taints"]
+
+    site.call(lambda api: api.delete(NODES, name))
+    expected = {"metadata": {"name": name}, "spec": {"podCIDRs": ["172.20.0.0/24"]}}
+    site.call(lambda api: api.create(NODES, expected))
+    site.call(pod_cidr_nodes.finish_replacement)
+    spec = site.nodes()[name]["spec"]
+    assert taint in spec["taints"] and spec["unschedulable"]
+
+
+def test_objects_of_other_users_do_not_steer_or_block_the_recreation(start: Start) -> None:
+    site = start(1)
+    [name] = site.names
+    record = {"old_uid": "", "node": {"metadata": {"name": "forged"}, "spec": {}}, "dependents": []}
+    forged = {"metadata": {"name": pod_cidr_nodes.RECORD}, "data": {"record": json.dumps(record)}}
+    site.call(lambda api: api.create(CONFIG_MAPS, forged, pod_cidr_nodes.NAMESPACE))
+    # The garbage collector ignores an object that is being deleted.
+    metadata = {"name": "x" * 253, "finalizers": ["example.com/keep"]}
+    site.call(lambda api: api.create(CONFIG_MAPS, {"metadata": metadata}, "default"))
+    site.call(lambda api: api.delete(CONFIG_MAPS, metadata["name"], "default"))
+    owners = [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": str(uid)} for uid in range(2500)]
+    patch = {"metadata": {"ownerReferences": owners}}
+    site.call(lambda api: api.patch(CONFIG_MAPS, metadata["name"], patch, "default", field_manager="tenant"))
+    site.act(MOVE)
+    site.assert_moved_to(NEW)
+
+
+def test_every_resource_with_dependents_is_found(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    site = start(1)
+    [(name, node)] = site.nodes().items()
+    stable = GroupVersionResource("example.com", "v1", "racks", "Rack", False)
+    alpha = GroupVersionResource("example.com", "v1alpha1", "disks", "Disk", False)
+    _serve(site, stable, alpha)
+    owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": meta.uid_of(node)}
+    site.call(lambda api: api.create(alpha, {"metadata": {"name": "a", "ownerReferences": [owner]}}))
+    down = {"group": "down.example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}
+    down |= {"service": {"namespace": "default", "name": "missing"}, "insecureSkipTLSVerify": True}
+    api_service = {"metadata": {"name": "v1.down.example.com"}, "spec": down}
+    site.call(lambda api: api.create(API_SERVICES, api_service))
+    eventually(lambda: b"down.example.com" in site.call(lambda api: api.raw("GET", "/apis")))
+    original, failures = rest.Client.list, [api_errors.service_unavailable("overloaded")]
+
+    async def fail_once(self: Any, resource: Any, *args: Any, **options: Any) -> Any:
+        if resource == alpha and failures:
+            raise failures.pop()
+        return await original(self, resource, *args, **options)
+
+    monkeypatch.setattr(rest.Client, "list", fail_once)
+    assert alpha in site.call(pod_cidr_nodes.find_dependent_resources)
+
+
+def test_pod_without_a_controller_that_started_during_the_change_is_named(start: Start) -> None:
+    site = start(1)
+    spec = {"containers": [{"name": "c", "image": "i"}], "terminationGracePeriodSeconds": 0}
+    site.call(lambda api: api.create(PODS, {"metadata": {"name": "bare"}, "spec": spec}, "default"))
+    eventually(lambda: all(map(pod_cidr_ranges.pod_addresses, site.pods())))
+    assert "no controller will recreate them: default/bare" in site.act(MOVE)
 
 
 def test_obstacles_and_risks_are_named_and_growing_touches_nothing(
@@ -315,14 +392,14 @@ def test_obstacles_and_risks_are_named_and_growing_touches_nothing(
     assert not site.nodes()[first]["spec"].get("unschedulable")
 
 
-def _serve_calico_resources(site: Site) -> None:
-    for resource in (calico.POOLS, calico.BLOCKS, calico.AFFINITIES):
+def _serve(site: Site, *resources: GroupVersionResource) -> None:
+    for resource in resources:
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
         spec = {
             "group": resource.group,
             "scope": "Cluster",
             "names": {"plural": resource.resource, "kind": resource.kind},
-            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+            "versions": [{"name": resource.version, "served": True, "storage": True, "schema": schema}],
         }
         crd = {"metadata": {"name": f"{resource.resource}.{resource.group}"}, "spec": spec}
         site.call(lambda api, crd=crd: api.create(CRDS, crd))
@@ -336,7 +413,7 @@ def test_calico_pools_follow_the_pod_cidr(start: Start, monkeypatch: pytest.Monk
     site = start(1)
     [name] = site.names
     site.use_settings("network: {plugin: calico}")
-    _serve_calico_resources(site)
+    _serve(site, calico.POOLS, calico.BLOCKS, calico.AFFINITIES)
     settings = {"vxlanMode": "Always", "natOutgoing": True, "blockSize": 26}
     for resource, obj_name, spec in (
         (calico.POOLS, "default", {"cidr": OLD, **settings}),

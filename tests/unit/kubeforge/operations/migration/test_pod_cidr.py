@@ -69,6 +69,14 @@ def test_mask_size_that_reached_only_new_nodes_warns_and_can_be_applied_later(tm
     assert not list(immutable_settings.mask_size_warnings(load_inventory(tmp_path), running))
 
 
+@pytest.mark.parametrize("flag", [{"node-cidr-mask-size": "25"}, {"allocate-node-cidrs": "false"}])
+def test_mask_size_that_component_flags_decide_is_left_alone(tmp_path, flag):
+    settings = {"component_flags": {"kube-controller-manager": flag}, "node_cidr_mask_size": 26}
+    inventory, running = load_inventory(tmp_path, **settings), members(mask="25")
+    assert not list(immutable_settings.mask_size_warnings(inventory, running))
+    assert not change_to(msgspec.structs.replace(inventory, allows_pod_restarts=True), running)
+
+
 def test_facts_have_the_mask_sizes_and_the_ranges_of_a_node(tmp_path):
     ranges = ("10.244.1.0/24", "fd00:10:244:1::/64")
     (tmp_path / "10-kubeforge.conflist").write_bytes(cni_configuration.cni_config(ranges, 1500))
