@@ -94,8 +94,10 @@ def require_possible(
             for keys, text in validate_networks.validate_network_settings(between)
         ]
     if problems:
+        restarts_pods = any(item.step.restarts_pods for item in schedule.all_steps(needed.changes, inventory))
+        command = f"kubeforge up {FLAG}" if restarts_pods else "kubeforge up"
         raise errors.MachineError(
-            problems, hint="nothing was changed; correct that, or put the old values back"
+            problems, hint=f"nothing was changed; correct that and run {command}, or put the old values back"
         )
 
 

@@ -19,7 +19,7 @@ import httptools
 
 from control_plane.lib import sockets
 
-_UNUSED_PARSER = httptools.HttpResponseParser(None)  # type: ignore[arg-type]
+_UNUSED_PARSER = httptools.HttpResponseParser(None)
 
 
 class ConnectionBroken(ConnectionError):

@@ -30,6 +30,8 @@ _STARTUP_SECONDS = 120
 _CREATION_SECONDS = 10
 """How long a controller gets to create the replacement for a pod that is gone."""
 _MOST_NAMES = 10
+_PROBE_NAMESPACES = ("kubeforge-verify", "kubeforge-check-")
+"""Where a killed run leaves its own test pods."""
 _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 
 
@@ -55,6 +57,7 @@ def unmanaged_pod_problems(pods: Iterable[Object]) -> list[str]:
         meta.key_of(pod)
         for pod in pods
         if is_running(pod) and not meta.controller_of(pod) and not meta.is_deleting(pod)
+        if not meta.namespace_of(pod).startswith(_PROBE_NAMESPACES)
     ]
     if not names:
         return []

@@ -96,6 +96,7 @@ class HttpConnection(asyncio.Protocol):
                 from control_plane.lib.http.core import http2
 
                 http2.switch_to_http2(self, self.transport)
+                self._parser = None  # This object gets no `connection_lost` in which to break the cycle.
                 return
         self._write_buffer = WriteBuffer(self.transport, self.server)
         self.server.connections.add(self)
