@@ -7,6 +7,8 @@ import ipaddress
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from control_plane.api import validation_names
+
 WIREGUARD_KEY = "kubeforge.io/wireguard-public-key"
 """The annotation with a node's WireGuard public key."""
 IPSEC = "kubeforge.io/ipsec"
@@ -53,9 +55,10 @@ def routed_pod_cidrs(node: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def internal_ips(node: Mapping[str, Any]) -> tuple[str, ...]:
+    """Skips what is not an IP address. A kubelet can report any text, and other nodes use it in commands."""
     ip_by_family: dict[bool, str] = {}
     for item in (node.get("status") or {}).get("addresses") or ():
-        if item.get("type") == "InternalIP":
+        if item.get("type") == "InternalIP" and validation_names.parse_ip(item.get("address") or ""):
             ip_by_family.setdefault(":" in item["address"], str(item["address"]))
     return tuple(ip_by_family.values())
 

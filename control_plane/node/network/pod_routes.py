@@ -40,10 +40,7 @@ class Peer(msgspec.Struct, frozen=True, order=True):
 
 
 def internal_ip(node: Object) -> str:
-    for item in (node.get("status") or {}).get("addresses") or ():
-        if item.get("type") == "InternalIP":
-            return str(item["address"])
-    return ""
+    return next(iter(node_addresses.internal_ips(node)), "")
 
 
 def vxlan_overhead(address: str) -> int:

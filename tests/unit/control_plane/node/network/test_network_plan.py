@@ -136,3 +136,13 @@ def test_dual_stack_pod_cidrs_get_routes_per_family_or_via_vxlan() -> None:
 def test_pod_mtu_ignores_loopback_when_it_has_the_node_address() -> None:
     links = [{"ifname": "lo", "link_type": "loopback", "mtu": 65536, "addr_info": [{"local": "10.0.0.1"}]}]
     assert pod_mtu(links, "10.0.0.1", "vxlan", None) == 1450
+
+
+@pytest.mark.parametrize("mode", ["routes", "vxlan"])
+@pytest.mark.parametrize(
+    "address", ["192.0.2.2\nlink delete eth0", "192.0.2.2 dev lo", "fe80::2%a\nlink delete eth0", "name"]
+)
+def test_node_whose_address_is_not_an_ip_is_no_peer(address: str, mode: str) -> None:
+    """Its kubelet can report any text, which would become commands of `ip -batch` on the other nodes."""
+    other = node("b", "fd00:2::/64" if ":" in address else "10.244.2.0/24", address)
+    assert pod_routes.pod_cidr_peers([node("a", A.pod_cidr, A.address), other], "self", mode) == (A,)
