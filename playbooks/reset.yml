@@ -71,6 +71,7 @@
         cleanups:
           - /opt/kubeforge/venv/bin/kube-proxy --cleanup
           - /usr/bin/python3 -IS /etc/kubeforge/firewall.py /etc/kubeforge/firewall.json remove
+          - /usr/bin/python3 -IS /etc/kubeforge/network-migration/migration_routes.py /etc/kubeforge/network-migration/routes.json remove
         # A machine can have these programs for other purposes. Their files are deleted only if KubeForge set them up.
         services:
           containerd: [/var/lib/containerd, /etc/containerd/config.toml, /etc/crictl.yaml]

@@ -28,6 +28,7 @@ _PLUGIN_CLEANUP = {
             *("/etc/cni/net.d/calico-kubeconfig", "/etc/cni/net.d/calico-tls", "/opt/cni/bin/calico"),
             *(
                 "/opt/cni/bin/calico-ipam",
+                "/opt/cni/bin/flannel",  # Calico installs this one too.
                 "/var/lib/calico",
                 "/var/log/calico",
                 "/run/calico",

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kubeforge import errors
+from kubeforge import errors, resources
 from kubeforge.inventory import load
 from kubeforge.operations.migration import interface
 from kubeforge.operations.migration import network_plugin_addresses as addresses
@@ -49,6 +49,7 @@ LEFTOVERS = {
         mkdir -p /run/calico/cgroup /run/nodeagent /var/lib/calico /var/log/calico/cni /var/lib/cni/networks
         mount -t tmpfs none /run/calico/cgroup
         touch /etc/cni/net.d/10-calico.conflist /etc/cni/net.d/calico-kubeconfig /opt/cni/bin/calico-ipam
+        touch /opt/cni/bin/flannel
         ip link add vxlan.calico type vxlan id 4096 dstport 8472
         nft add table ip calico; nft add table arp calico-arp
         ip route add blackhole 10.244.201.64/26 proto 80
@@ -134,6 +135,17 @@ def test_pods_reach_each_other_after_every_single_change(tmp_path: Path, nodes: 
     for name, node in nodes.items():
         node.space.ip("link delete new")
         assert node.state() == before[name]
+
+
+def test_reset_in_the_middle_removes_the_routes(tmp_path: Path, nodes: Nodes) -> None:
+    node, play = nodes["a"], yaml.safe_load(resources.path("playbooks/reset.yml").read_text())[-1]
+    before = node.state()
+    machines.route(_run(tmp_path, nodes, "routes"), PLAN)
+    for command in play["tasks"][0]["kubeforge.machine.reset"]["cleanups"]:
+        node.shell(f"{command} || :")
+    assert [line for line in node.state() if not line.startswith("/")] == [
+        line for line in before if not line.startswith("/")
+    ]
 
 
 def test_routes_come_back_at_boot_and_follow_the_plan(tmp_path: Path, nodes: Nodes) -> None:
