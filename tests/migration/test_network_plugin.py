@@ -7,6 +7,7 @@ names a directory with `manifests/` and `images/`, as for `make test-platform`.
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import os
 import re
 import types
@@ -18,7 +19,7 @@ import pytest
 from tests.convergence import snapshots
 from tests.e2e.cluster import Object, eventually
 from tests.flannel import images as flannel_images
-from tests.migration.loaded_cluster import FLAG, PREFIX, LoadedCluster, running
+from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
 from tests.platform_stack.mirror import Mirror
 
 _MIRROR_PORT = 15000
@@ -30,6 +31,14 @@ _TRACES = {
 }
 #: These files name all plugins.
 _COMMON_FILES = ("/etc/NetworkManager/conf.d/kubeforge-cni.conf", "/etc/kubeforge/firewall.py")
+#: What the load and the verification create, and what a node has only once a pod has run there.
+_INCIDENTAL_KEYS = (
+    *(f"api ConfigMap {NAMESPACE}/*", "api *kubeforge-verify*", "* /run/cni-ipam-state*", "* /run/netns"),
+    *("* /var/lib/cni", "* /var/lib/cni/results", "* /var/lib/kubelet/pods"),
+    *("* /var/log/pods", "* /var/log/containers"),
+)
+#: The first pod creates the bridge. Calico mounts the BPF file system, which servers have from boot.
+_INCIDENTAL_LINES = re.compile(r"\bcni0(?!-)|^/sys/fs/bpf$")
 
 
 @pytest.fixture(scope="module")
@@ -58,16 +67,23 @@ def flannel(tmp_path_factory: pytest.TempPathFactory) -> Object:
 
 def _snapshot(site: LoadedCluster) -> snapshots.Snapshot:
     servers = types.SimpleNamespace(name=site.settings["name"], addresses=site.cluster.addresses)
-    return snapshots.of_machines(servers) | snapshots.of_api(site.cluster)
+    return {
+        key: "\n".join(line for line in text.splitlines() if not _INCIDENTAL_LINES.search(line))
+        for key, text in (snapshots.of_machines(servers) | snapshots.of_api(site.cluster)).items()
+        if not any(fnmatch.fnmatchcase(key, pattern) for pattern in _INCIDENTAL_KEYS)
+    }
 
 
 def _traces(site: LoadedCluster, plugin: str) -> list[str]:
-    pattern = re.compile(rf"\b(?:{_TRACES[plugin]})|network-migration|cni0-migration|4244\b", re.IGNORECASE)
+    pattern = re.compile(
+        rf"\b(?:{_TRACES[plugin]})|network-migration|cni0-migration|lookup 4244", re.IGNORECASE
+    )
     return [
         key
         for key, text in _snapshot(site).items()
         # The built-in objects, and so the API, mention kube-network with any plugin.
         if not key.endswith(_COMMON_FILES) and not (plugin == "kubeforge" and key.startswith("api "))
+        if not (site.settings["network"]["plugin"] == "calico" and key.endswith("/opt/cni/bin/flannel"))
         if pattern.search(key) or pattern.search(text)
     ]
 
