@@ -35,7 +35,9 @@ _NODE_TRACES = {
 def read_source(inventory: model.Inventory) -> sources.Addon | None:
     """Load the add-on of the inventory's plugin, if it has one. Raises: errors.ConfigError."""
     settings = inventory.settings
-    own = tuple(addon for addon in settings.addons if addon.name == settings.network.plugin in _NODE_TRACES)
+    if settings.network.plugin not in _NODE_TRACES:
+        return None
+    own = tuple(addon for addon in settings.addons if addon.name == settings.network.plugin)
     only_own = msgspec.structs.replace(inventory, settings=msgspec.structs.replace(settings, addons=own))
     return next(iter(sources.read(only_own)), None)
 

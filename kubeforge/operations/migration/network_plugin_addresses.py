@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import meta, node_addresses
+from control_plane.api import meta, node_addresses, validation_names
 from control_plane.api.meta import Object
 from kubeforge.config import families
 
@@ -77,6 +77,8 @@ def plan_without_calico(nodes: Iterable[Object]) -> AddressPlan:
 
 def plan_with_calico(nodes: Iterable[Object], blocks: Mapping[str, str], block_size: int) -> AddressPlan:
     """Return the plan for Calico's `blocks`, each of which has the name of its node or an empty string."""
+    # Every node can write these objects. A smaller range would win over the route to another node.
+    blocks = {block: name for block, name in blocks.items() if _is_block(block, block_size)}
     plain_nodes = plan_without_calico(nodes).nodes
     homes = {
         str(block): name
@@ -98,7 +100,7 @@ def plan_with_calico(nodes: Iterable[Object], blocks: Mapping[str, str], block_s
         },
         new_blocks=new_blocks,
         reserved=tuple(sorted((*first_addresses, *foreign_blocks))),
-        nodes_without_blocks=tuple(sorted(plain_nodes.keys() - set(usable.values()))),
+        nodes_without_blocks=tuple(sorted(plain_nodes.keys() - (set(usable.values()) & set(homes.values())))),
     )
 
 
@@ -106,9 +108,15 @@ def _blocks_of(network: families.Network, block_size: int) -> list[families.Netw
     return list(network.subnets(new_prefix=block_size)) if network.prefixlen <= block_size else []
 
 
+def _is_block(text: str, block_size: int) -> bool:
+    network = validation_names.parse_cidr(text)
+    return network is not None and network.prefixlen == block_size and str(network) == text
+
+
 def _first_address(cidr: str) -> str:
     return cidr.partition("/")[0]
 
 
 def _contains(cidrs: Sequence[str], address: str) -> bool:
-    return any(ipaddress.ip_address(address) in ipaddress.ip_network(cidr) for cidr in cidrs)
+    ip = validation_names.parse_ip(address)
+    return ip is not None and any(ip in ipaddress.ip_network(cidr) for cidr in cidrs)

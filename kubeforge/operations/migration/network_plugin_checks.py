@@ -28,6 +28,7 @@ _GENERATED_OBJECTS = {
     ("IPReservation", calico.RESERVATION),
 }
 """What Calico or the migration creates, and nobody would miss."""
+_FIXED_ADDRESSES = {"cni.projectcalico.org/ipAddrs", "cni.projectcalico.org/ipAddrsNoIpam"}
 _UNSUPPORTED_FELIX_OPTIONS = {
     "bpfEnabled": "its eBPF data plane would bypass the temporary routes",
     "wireguardEnabled": "the temporary routes would bypass its encryption",
@@ -80,12 +81,24 @@ def problems(
     yield from pod_restarts.unmanaged_pod_problems(
         pod for pod in cluster.pods if addresses.uses_pod_network(pod) and not pod_restarts.is_static(pod)
     )
+    node_names = set(map(meta.name_of, cluster.nodes))
+    if unlisted := node_names - {machine.name for machine in inventory.cluster}:
+        yield (
+            "these nodes are not in the inventory, so their plugin cannot be changed: "
+            f"{pod_restarts.list_names(unlisted)}; add them, or remove them in a run of its own"
+        )
+    fixed = [meta.key_of(pod) for pod in cluster.pods if _FIXED_ADDRESSES & meta.annotations_of(pod).keys()]
+    if fixed and calico.NAME in (old, inventory.settings.network.plugin):
+        yield (
+            "these pods ask Calico for fixed addresses, which cannot be kept: "
+            f"{pod_restarts.list_names(fixed)}; remove their annotation cni.projectcalico.org/ipAddrs*"
+        )
     if names := cluster.plan.nodes_without_blocks:
         yield (
             f"Calico has no free block in the pod CIDRs of {pod_restarts.list_names(names)}; they must be at "
             "least as large as its blocks, and not be taken up by other nodes"
         )
-    if unknown := {meta.name_of(node) for node in cluster.nodes} - cluster.plan.nodes.keys():
+    if unknown := node_names - cluster.plan.nodes.keys():
         yield f"these nodes have no spec.podCIDR or no InternalIP: {pod_restarts.list_names(unknown)}"
     if outside := [
         name

@@ -267,9 +267,13 @@ def test_plan_names_what_blocks_the_change_and_what_is_lost(site: Site) -> None:
         "metadata": {"name": "bare"},
         "spec": {"nodeName": site.names[0], "containers": plugin_manifests.CONTAINERS},
     }
+    bare["metadata"]["annotations"] = {"cni.projectcalico.org/ipAddrs": '["10.128.9.9"]'}
     site.call("create", PODS, bare, "default")
+    del site.groups["workers"]
     problems = found(site.wanted("kubeforge", policies, vxlan_port=4790))[0]
     for text in (
+        f"not in the inventory, so their plugin cannot be changed: {site.names[1]}",
+        "fixed addresses, which cannot be kept: default/bare",
         "10.9.0.0/16",
         "bpfEnabled",
         "default/bare",

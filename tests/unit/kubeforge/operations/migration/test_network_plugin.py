@@ -138,4 +138,19 @@ def test_calicos_blocks_are_routed_to_their_nodes_unless_another_node_needs_them
 def test_node_needs_a_block_of_its_own() -> None:
     nodes = [_node(1), _node(2)]
     assert addresses.plan_with_calico(nodes, {}, 22).nodes_without_blocks == ("n1", "n2")
+    # The first block contains both nodes' pod CIDRs, so n2's pods could not keep their addresses apart.
+    large_blocks = {"10.244.0.0/22": "n1", "10.244.4.0/22": "n2"}
+    assert addresses.plan_with_calico(nodes, large_blocks, 22).nodes_without_blocks == ("n1", "n2")
     assert addresses.plan_with_calico(nodes, {"10.244.2.0/24": "n1"}, 24).nodes_without_blocks == ("n2",)
+
+
+def test_one_node_cannot_put_commands_or_the_others_addresses_into_the_routes() -> None:
+    nodes = [_node(1, **{"projectcalico.org/IPv4VXLANTunnelAddr": "none"}), _node(2), _node(3)]
+    nodes[2]["status"]["addresses"][0]["address"] = "192.0.2.3\nlink delete eth0"
+    blocks = dict.fromkeys(("10.244.9.0/26\nlink delete eth0", "10.244.2.7/32", "10.244.0.0/22"), "n1")
+    plan = addresses.plan_with_calico(nodes, blocks, 26)
+    assert {name: node.ranges for name, node in plan.nodes.items()} == {
+        "n1": ("10.244.1.0/24",),
+        "n2": ("10.244.2.0/24",),
+    }
+    assert list(plan.misplaced_tunnels(nodes[0]).values()) == ["10.244.1.0"]
