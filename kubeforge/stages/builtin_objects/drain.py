@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta
+from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
@@ -221,11 +221,7 @@ def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:
     by_name = {}
     for node in node_list:
         name = node["metadata"]["name"]
-        addresses = {
-            address["type"]: address["address"]
-            for address in reversed(node.get("status", {}).get("addresses", []))
-        }
-        address = addresses.get("InternalIP", "")
+        address = next(iter(node_addresses.internal_ips(node)), "")
         by_name[name] = members.Member(
             name=name,
             address=address,

@@ -15,6 +15,7 @@ from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge import errors
 from kubeforge.stages.builtin_objects import drain, load_balancer_cleanup
+from tests.component.kubeforge.admin_host import operator  # noqa: F401  (fixture)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 
@@ -171,3 +172,11 @@ async def test_load_balancer_services_are_deleted_and_waited_for(
         )
     assert messages == {"deleting the load balancers of default/web"}
     assert "inside" in {service["metadata"]["name"] for service in (await api.list(SERVICES)).items}
+
+
+def test_node_cannot_report_text_as_its_ssh_host(operator) -> None:  # noqa: F811
+    for name, address in (("w1", "-oProxyCommand=true"), ("w2", "192.0.2.2")):
+        status = {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
+        operator.call_api(lambda api, n=name, s=status: api.patch(NODES, n, s, subresource="status"))
+    members = drain.list_node_members(operator.state)
+    assert (members["w1"].host, members["w2"].host) == ("", "192.0.2.2")

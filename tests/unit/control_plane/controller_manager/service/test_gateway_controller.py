@@ -77,3 +77,8 @@ def test_excluding_a_node_from_load_balancers_changes_the_gateway_nodes():
     included, excluded = node("a", 1), node("a", 1, excluded=True)
     assert gateway_nodes.may_change_selection(included, excluded)
     assert not gateway_nodes.may_change_selection(excluded, excluded)
+
+
+def test_external_address_that_is_no_ip_is_not_advertised() -> None:
+    (selected,) = gateway_nodes.select_gateway_nodes([node("a", 1, external="not an address")])
+    assert selected.told == ("10.0.0.1",)
