@@ -109,14 +109,16 @@ class IdleMemoryReleaser:
             self._busy_intervals += 1
             if self._busy_intervals < _MAX_BUSY_INTERVALS:
                 return
-        self._busy_intervals = 0
+        is_overdue, self._busy_intervals = self._busy_intervals >= _MAX_BUSY_INTERVALS, 0
         objects = self._count_allocations()
         if abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects:
             memo.clear_all_caches()
             self._last_object_count = objects = self._count_allocations()
             self._is_collection_due = True
         # A collection cannot pause, and it takes as many times longer as there are threads for each CPU.
-        if self._is_collection_due and objects * max(1.0, self._machine_load()) < _MAX_OBJECTS:
+        # But an overload can last for ever, and its timeouts leave the most garbage.
+        slowdown = 1.0 if is_overdue else max(1.0, self._machine_load())
+        if self._is_collection_due and objects * slowdown < _MAX_OBJECTS:
             gc.collect()
             self._last_object_count, self._is_collection_due = self._count_allocations(), False
         trim_malloc_heap()

@@ -97,8 +97,10 @@ async def test_idle_http_pool_drops_connections_closed_by_server():
         assert not pool._idle_connections and not pool._open_connections
 
 
-def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatch):
+@pytest.mark.parametrize("load", [1, 20])
+def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatch, load):
     process, cache = Process(monkeypatch), memo.Memo(10)
+    process.load = load
     cleared_after = []
     for minute in range(1, 26):
         process.cpu += 30
