@@ -377,7 +377,9 @@ def role_variables(directory: Path, plugin: str) -> dict[str, object]:
     template = yaml.safe_load((_ROLE.parents[1] / "playbooks/group_vars/all.yml").read_text())
     pods = jinja2.Template(template["base_firewall_pods"]).render(
         network_plugins.ansible_variables(inventory.settings),
-        kubeforge_pod_cidr=settings["pod_cidr"],
+        kubeforge_pod_networks=jinja2.Template(template["kubeforge_pod_networks"]).render(
+            kubeforge_pod_cidr=settings["pod_cidr"]
+        ),
         kubeforge_manage_firewall=True,
         inventory_hostname="m1",
         groups={"cluster": ["m1"]},
