@@ -15,6 +15,7 @@ from kubeforge import errors
 from kubeforge.inventory import model, validate_networks
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -179,15 +180,19 @@ def _run_step(
 
     def act(name: str, action: interface.Action) -> None:
         def run_stage(_: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
-            action(
-                interface.Run(
-                    change=scheduled.change,
-                    inventory=provisioning.with_connections(inventory, context.state),
-                    state=context.state,
-                    reporter=context.reporter,
-                    roll_out=roll_out,
+            try:
+                action(
+                    interface.Run(
+                        change=scheduled.change,
+                        inventory=provisioning.with_connections(inventory, context.state),
+                        state=context.state,
+                        reporter=context.reporter,
+                        roll_out=roll_out,
+                    )
                 )
-            )
+            except ssh.Unreachable as error:
+                hint = "correct that, and run kubeforge up again"
+                raise errors.MachineError([str(error)], hint=hint) from error
             return outcome
 
         pipeline.run(context, inventory, (pipeline.Stage(name, run_stage, lambda _: ""),))

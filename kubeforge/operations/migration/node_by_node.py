@@ -20,6 +20,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
 from kubeforge import errors
+from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.operations.images import cri
 from kubeforge.operations.migration import interface, pod_restarts
@@ -135,7 +136,7 @@ def restart_static_pods(
     if not pods:
         return
     uids = sorted({meta.annotations_of(pod)["kubernetes.io/config.mirror"] for pod in pods})
-    endpoint = inventory.settings.container_runtime.endpoint
+    endpoint = inventory.settings.container_runtime.endpoint or runtimes.CONTAINERD
     machine = machine_of(inventory, node_name)
     with ssh.connect(machine, state.known_hosts) as client:
         ssh.run_as_root(
