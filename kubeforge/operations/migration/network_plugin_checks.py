@@ -20,7 +20,7 @@ from kubeforge.operations.migration import node_by_node, pod_restarts
 from kubeforge.operations.migration.network_plugin_steps import block_size, can_take_any_pod
 from kubeforge.stages.addons import cni_manifests, sources
 
-_AFTERWARDS = "change it before or after network.plugin, in a run of its own"
+_AFTERWARDS = "change it before or after network.plugin, in a separate run"
 _GENERATED_KINDS = ("BlockAffinity", "ClusterInformation", "IPAMBlock", "IPAMHandle", "IPPool")
 _GENERATED_OBJECTS = {
     *((kind, "default") for kind in ("FelixConfiguration", "IPAMConfig", "KubeControllersConfiguration")),
@@ -85,7 +85,7 @@ def problems(
     if unlisted := node_names - {machine.name for machine in inventory.cluster}:
         yield (
             "these nodes are not in the inventory, so their plugin cannot be changed: "
-            f"{pod_restarts.list_names(unlisted)}; add them, or remove them in a run of its own"
+            f"{pod_restarts.list_names(unlisted)}; add them, or remove them in a separate run"
         )
     fixed = [meta.key_of(pod) for pod in cluster.pods if _FIXED_ADDRESSES & meta.annotations_of(pod).keys()]
     if fixed and calico.NAME in (old, inventory.settings.network.plugin):

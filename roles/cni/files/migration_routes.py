@@ -2,7 +2,7 @@
 
 Usage: migration_routes.py CONFIGURATION prepare|activate|deactivate|remove
 
-The routes have a table of their own, which a rule consults before the main one. They therefore work whichever
+The routes are in a separate table, which a rule consults before the main one. They therefore work whichever
 plugin a node runs, and no plugin sees or changes them. Packets to this node's own pods fall through to the
 main table. `prepare` does everything except adding the rule, so that all nodes can receive before any sends.
 
