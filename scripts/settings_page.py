@@ -6,7 +6,6 @@ Names, defaults and values come from `kubeforge.config.schema`, and descriptions
 from __future__ import annotations
 
 import datetime
-import ipaddress
 import typing
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,11 +13,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from kubeforge.config import (
-    families,
-    kubelets,
-    schema,
-)
+from kubeforge.config import kubelets, schema
 from scripts import settings_meanings as meanings
 
 PAGE = Path(__file__).parents[1] / "docs/settings.md"
@@ -43,23 +38,28 @@ def render() -> str:
     """
     undocumented = {name for name, _, _ in iter_setting_fields(schema.ClusterSettings)}
     parts = [meanings.PAGE_HEADER]
+    rows_by_title: dict[str, list[str]] = {}
     for section in meanings.SECTIONS:
         section_fields = {name: (hint, default) for name, hint, default in iter_setting_fields(section.kind)}
         if section.kind is schema.ClusterSettings:
             undocumented -= set(section.meanings)
         elif unknown := set(section_fields) ^ set(section.meanings):
             raise KeyError(f"{section.title}: {', '.join(sorted(unknown))}")
-        rows = ["| Setting | Default | Values | Description |", "| --- | --- | --- | --- |"]
-        for name, meaning in section.meanings.items():
-            hint, default = section_fields[name]
-            row = f"| `{name}` | {_format_default(default)} | {_describe_allowed_values(hint)} | {meaning} |"
-            rows.append(row.replace("|  |", "| |"))
-        parts.append(
-            "\n".join([f"## {section.title}", "", *([section.text, ""] if section.text else []), *rows, ""])
-        )
+        rows = [_render_row(name, *section_fields[name], text) for name, text in section.meanings.items()]
+        rows_by_title[section.title] = rows
+        parts.append(f"## {section.title}\n")
+        if section.text:
+            parts.append(f"{section.text}\n")
+        own_rows = [row for row in rows if row not in rows_by_title.get(section.extends, ())]
+        parts.append("\n".join(["| Setting | Default | Description |", "| --- | --- | --- |", *own_rows, ""]))
     if undocumented:
         raise KeyError(f"in no section of scripts/settings_meanings.py: {', '.join(sorted(undocumented))}")
     return "\n".join([*parts, meanings.MACHINES])
+
+
+def _render_row(name: str, hint: Any, default: Any, meaning: str) -> str:
+    description = " ".join(filter(None, [meaning, _describe_allowed_values(hint, default, meaning)]))
+    return f"| `{name}` | {_format_default(default)} | {description} |"
 
 
 def _format_default(value: Any) -> str:
@@ -86,30 +86,22 @@ def format_duration(value: datetime.timedelta) -> str:
 
 
 _UNITS = ((86400, "d"), (3600, "h"), (60, "m"), (1, "s"))
-_TYPE_NAMES = {
-    str: "string",
-    int: "number",
-    datetime.timedelta: "duration",
-    ipaddress.IPv4Network: "CIDR",
-    families.Networks: "CIDR, or one per IP family",
-    ipaddress.IPv4Address: "IP address",
-}
 
 
-def _describe_allowed_values(hint: Any) -> str:
+def _describe_allowed_values(hint: Any, default: Any, meaning: str) -> str:
+    """Return a setting's range or choices, unless its default or its description already shows them."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is Annotated:
         bounds = next(annotation for annotation in arguments[1:] if isinstance(annotation, msgspec.Meta))
-        return f"{bounds.ge}–{bounds.le}" if bounds.ge is not None else _describe_allowed_values(arguments[0])
+        return f"({bounds.ge}–{bounds.le})" if bounds.ge is not None else ""
     if origin is typing.Literal:
-        return ", ".join(f"`{argument}`" for argument in arguments if argument != "")
+        choices = [f"`{argument}`" for argument in arguments if argument != ""]
+        return "" if all(choice in meaning for choice in choices) else f"({', '.join(choices)})"
     if hint is bool:
-        return "`true`, `false`"
-    if origin is tuple:
-        return "list"
-    if origin is dict:
-        return "mapping"
-    return _describe_allowed_values(arguments[0]) if arguments else _TYPE_NAMES.get(hint, "mapping")
+        return "(`true`, `false`)" if default is None else ""
+    if origin in (tuple, dict) or not arguments:
+        return ""
+    return _describe_allowed_values(arguments[0], default, meaning)
 
 
 if __name__ == "__main__":
