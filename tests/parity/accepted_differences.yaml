@@ -1,14 +1,17 @@
 ---
 # Every difference from upstream that a parity test accepts, including those between Kubernetes versions.
 # An entry has a `name` that tests refer to, and `ours`, `upstream` and `reason` as complete sentences.
+# The manual leaves out those whose `kind` is `version` (upstream has since changed to our behavior) or `cosmetic`.
 # After a change, run `python -m tests.parity.differences` or `make docs` to update docs/api-differences.md.
 
 Authorization:
   - name: streams-require-create
+    kind: version
     ours: A GET of `exec`, `attach` or `portforward` also requires the verb `create`.
     upstream: In 1.34, `get` is enough.
     reason: Upstream requires `create` since 1.35.
   - name: node-events
+    kind: version
     ours: A node can create, update and patch Events in the API group `events.k8s.io`, as it can in the core group.
     upstream: In 1.34, it can do so only in the core group.
     reason: Upstream 1.36 allows both groups.
@@ -19,10 +22,12 @@ Authorization:
     upstream: It serves many of these for custom resources only.
     reason: One route table decides what is served.
   - name: empty-namespace
+    kind: cosmetic
     ours: A write to a collection below `/namespaces//` gets 400.
     upstream: It starts to process the request without a namespace.
     reason: Only lists and watches can span namespaces.
   - name: verb-without-resource
+    kind: cosmetic
     ours: "`/api/v1/watch` and `/api/v1/proxy` get 400."
     upstream: They get 500.
     reason: The request is what is wrong.
@@ -31,20 +36,24 @@ Authorization:
     upstream: It never does.
     reason: Simulated nodes run there.
   - name: late-escalation-check
+    kind: cosmetic
     ours: An authorizer is asked about `escalate` only once there is a valid role to store.
     upstream: It is asked first.
     reason: The decision is the same.
 
 Controller manager:
   - name: transient-events
+    kind: cosmetic
     ours: Events that come from a conflict, a stale cache or the order in which objects arrive can be missing or surplus.
     upstream: It records them in other races, and drops some Events of pending PVCs when it resyncs often.
     reason: They depend on timing.
   - name: unused-pvc-condition
+    kind: version
     ours: A bound PVC has the condition `Unused`.
     upstream: In 1.34, it does not.
     reason: The condition was added in 1.36.
   - name: suspended-job-start-time
+    kind: version
     ours: A Job loses its `startTime` when it is suspended.
     upstream: In 1.34, it keeps it.
     reason: Upstream 1.36 removes it.
@@ -61,6 +70,7 @@ Controller manager:
     upstream: In 1.34, it is synced only if a pod must be created or a bound pod deleted. Its status and unscheduled pods wait for the next change.
     reason: The status would be out of date.
   - name: order-of-slice-writes
+    kind: cosmetic
     ours: While some writes of EndpointSlices fail, others that come later in a sync are not sent.
     upstream: It creates slices before it updates any.
     reason: The result is the same once the writes succeed.
@@ -77,6 +87,7 @@ Controller manager:
     upstream: They do if removing their finalizer fails at first.
     reason: They have not failed.
   - name: recreate-waits-for-relabeled-pod
+    kind: version
     ours: A `Recreate` Deployment waits for a terminating old pod even if its labels were changed.
     upstream: In 1.34, it does not.
     reason: Upstream 1.36 finds the pods by their owner.
@@ -89,6 +100,7 @@ Controller manager:
     upstream: Except for a StatefulSet, it waits for the next change.
     reason: Its status would count a pod that it does not own.
   - name: recreation-at-next-sync
+    kind: cosmetic
     ours: A StatefulSet's deleted ControllerRevision or PVC is recreated at its next sync.
     upstream: It is too, but its retries and timers cause syncs at other times.
     reason: Neither watches these deletions.
@@ -111,6 +123,7 @@ Controller manager:
 
 Controllers and scheduler:
   - name: terminating-victims
+    kind: version
     ours: Preemption leaves a victim alone if it is already terminating.
     upstream: In 1.34, it marks that pod as preempted too.
     reason: Upstream 1.36 skips such pods.
@@ -139,18 +152,21 @@ Controllers and scheduler:
     upstream: It waits without a condition.
     reason: The user learns why.
   - name: scheduler-messages
+    kind: cosmetic
     ours: The scheduler's messages omit `no new claims to deallocate` and `still not schedulable`.
     upstream: One of them follows the reasons in most messages.
     reason: They say nothing about the pod.
 
 Kubelet:
   - name: status-history
+    kind: version
     ours: >-
       A container keeps its `lastState` and `restartCount` when the runtime no longer has the earlier container,
       and a pod stays `Initialized`.
     upstream: In 1.34, these follow what the runtime still has.
     reason: Upstream keeps them since 1.36.
   - name: waiting-last-state
+    kind: cosmetic
     ours: A container that was created but never started leaves no `lastState`.
     upstream: "It leaves `lastState: {waiting: {}}`."
     reason: That says nothing.
@@ -163,6 +179,7 @@ Kubelet:
     upstream: It does both at the same time.
     reason: The containers may still write to them.
   - name: final-status-race
+    kind: cosmetic
     ours: The final status of a deleted pod shows how its latest containers ended.
     upstream: Rarely, it shows an earlier container's exit.
     reason: That is a race with upstream's removal of containers.

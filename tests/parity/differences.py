@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 import yaml
@@ -19,6 +20,8 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     ours: str
     upstream: str
     reason: str
+    #: Only a difference in behavior from the Kubernetes version that we implement goes into the manual.
+    kind: Literal["behavior", "cosmetic", "version"] = "behavior"
 
 
 @functools.cache
@@ -38,7 +41,7 @@ def expected_page() -> str:
     lines = []
     for area, entries in _differences_by_area().items():
         lines += ["", f"### {area}", "", "| KubeForge | upstream | reason |", "| --- | --- | --- |"]
-        for entry in entries:
+        for entry in (entry for entry in entries if entry.kind == "behavior"):
             cells = (" ".join(text.split()) for text in (entry.ours, entry.upstream, entry.reason))
             lines.append("| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |")
     return before + _BEGIN + "\n".join([*lines, "", ""]) + _END + after

@@ -14,7 +14,7 @@ def test_limits_doc_lists_every_network_limit_with_its_value(package: str) -> No
     manual = (Path(__file__).parents[3] / "docs/limits.md").read_text()
     units = {"": 1, " s": 1, " KiB": 1 << 10, " MiB": 1 << 20}
     rows = re.findall(
-        r"^\|[^|]+\| ([\d,]+)( s| KiB| MiB|) \|[^|]+<!--`([A-Z_]+)`--> \|$", manual, re.MULTILINE
+        r"^\|[^|]+\| ([\d,]+)( s| KiB| MiB|)(?: \|[^|]+)?<!--`([A-Z_]+)`--> \|$", manual, re.MULTILINE
     )
     documented = {(name, int(number.replace(",", "")) * units[unit]) for number, unit, name in rows}
     table = vars(importlib.import_module(f"control_plane.{package}.limits"))

@@ -43,7 +43,7 @@ def test_docs_list_every_request_limit_with_its_value() -> None:
     manual = manual.partition("\n## API server\n")[2].partition("\n## ")[0]
     units = {"": 1, " s": 1, " KiB": limits.KIB, " MiB": limits.MIB}
     rows = re.findall(
-        r"^\|[^|]+\| ([\d,]+)( s| KiB| MiB|) \|[^|]+<!--`([A-Z0-9_]+)`--> \|$", manual, re.MULTILINE
+        r"^\|[^|]+\| ([\d,]+)( s| KiB| MiB|)(?: \|[^|]+)?<!--`([A-Z0-9_]+)`--> \|$", manual, re.MULTILINE
     )
     documented = {name: int(number.replace(",", "")) * units[unit] for number, unit, name in rows}
     table = {name: value for name, value in vars(limits).items() if name.isupper() and "_" in name}
