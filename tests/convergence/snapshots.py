@@ -117,6 +117,7 @@ def _stable_part(obj: dict[str, Any]) -> dict[str, Any]:
     elif obj["kind"] == "Namespace":
         # `hardening` labels namespaces only when they are created.
         obj["labels"].pop("pod-security.kubernetes.io/enforce", None)
+        obj["phase"] = status["phase"]
     elif obj["kind"] == "Secret":
         obj["data"] = sorted(obj.get("data", ()))
     elif obj["kind"] == "CustomResourceDefinition":
@@ -139,6 +140,13 @@ def of_api(cluster: Cluster) -> Snapshot:
         if not fnmatch.fnmatchcase(key, "api ServiceAccount kube-system/*-controller"):
             snapshot[normalize(key)] = yaml.safe_dump(_normalize_strings(_stable_part(obj)), width=200)
     return snapshot
+
+
+def terminating_namespaces(snapshot: Snapshot) -> Iterator[str]:
+    """`up` does not wait for the end of its checks' namespaces, which can look the same for seconds."""
+    for key, text in snapshot.items():
+        if key.startswith("api Namespace ") and "phase: Terminating" in text:
+            yield f"terminating: {key}"
 
 
 def _normalize_strings(value: Any) -> Any:

@@ -144,7 +144,8 @@ class Walk:
 
         def changes() -> Iterator[str]:
             history.append(self.snapshot())
-            return snapshots.differences(*history[-2:])
+            yield from snapshots.terminating_namespaces(history[-1])
+            yield from snapshots.differences(*history[-2:])
 
         self.note("the state does not settle", self._settled(changes))
         return history[-1]
