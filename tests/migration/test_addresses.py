@@ -75,8 +75,8 @@ def test_virtual_ip_is_removed_and_added(site: LoadedCluster) -> None:
     site.up()
     for api, address in (({"host": f"{PREFIX}.11"}, f"{PREFIX}.11"), ({"vip": f"{PREFIX}.9"}, f"{PREFIX}.9")):
         site.change(api=api)
-        # As on another admin host, only the machines' SSH keys are left.
-        for name in ("pki", "files", "ansible"):
+        # As on another admin host, only the way to log in to the machines is left.
+        for name in ("pki", "files"):
             shutil.rmtree(site.cluster.state / name)
         (site.cluster.state / "revision.json").unlink()
         # Without a load balancer, clients notice when their API server restarts.
