@@ -31,6 +31,9 @@ _MAX_OBJECTS: Final = 1_000_000
 _MIN_OBJECT_COUNT_CHANGE: Final = 0.02
 #: A process that is never idle releases memory after this many intervals, or it would grow for hours.
 _MAX_BUSY_INTERVALS: Final = 10
+#: After this many intervals, garbage is collected whatever the machine's load and the number of new objects.
+#: An overload can last for ever, and a few objects can hold large buffers.
+_MAX_UNCOLLECTED_INTERVALS: Final = 10
 _malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
@@ -85,7 +88,7 @@ class IdleMemoryReleaser:
         self._last_busy_seconds, self._last_object_count = self._busy_seconds(), objects()
         self._busy_seconds_before_last_moment: float | None = None
         self._is_collection_due = False
-        self._busy_intervals = 0
+        self._busy_intervals = self._uncollected_intervals = 0
 
     def _busy_seconds(self) -> float:
         return self._cpu_clock() + self._wait_clock()
@@ -104,22 +107,24 @@ class IdleMemoryReleaser:
 
     def release_if_idle(self) -> None:
         """Clears caches and frees memory if the process was idle or long busy. Called once per interval."""
+        self._uncollected_intervals += 1
         if not self._was_idle():
             self._last_object_count = -1  # The count is always 0 with PYTHONMALLOC=malloc.
             self._busy_intervals += 1
             if self._busy_intervals < _MAX_BUSY_INTERVALS:
                 return
-        is_overdue, self._busy_intervals = self._busy_intervals >= _MAX_BUSY_INTERVALS, 0
+        self._busy_intervals = 0
         objects = self._count_allocations()
         if abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects:
             memo.clear_all_caches()
             self._last_object_count = objects = self._count_allocations()
             self._is_collection_due = True
         # A collection cannot pause, and it takes as many times longer as there are threads for each CPU.
-        # But an overload can last for ever, and its timeouts leave the most garbage.
+        is_overdue = self._uncollected_intervals >= _MAX_UNCOLLECTED_INTERVALS
         slowdown = 1.0 if is_overdue else max(1.0, self._machine_load())
-        if self._is_collection_due and objects * slowdown < _MAX_OBJECTS:
+        if (self._is_collection_due or is_overdue) and objects * slowdown < _MAX_OBJECTS:
             gc.collect()
+            self._uncollected_intervals = 0
             self._last_object_count, self._is_collection_due = self._count_allocations(), False
         trim_malloc_heap()
 

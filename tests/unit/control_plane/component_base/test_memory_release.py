@@ -108,3 +108,19 @@ def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatc
         process.releaser.release_if_idle()
         cleared_after += [] if cache else [minute]
     assert cleared_after == [10, 20] and process.collections == 2
+
+
+@pytest.mark.parametrize(
+    ("load", "objects", "collections"),
+    [
+        pytest.param(20, 600_000, 2, id="overloaded-machine"),
+        pytest.param(1, 1, 2, id="steady-object-count"),
+        pytest.param(1, 2_000_000, 0, id="too-large"),
+    ],
+)
+def test_idle_process_collects_garbage_every_ten_minutes(monkeypatch, load, objects, collections):
+    process = Process(monkeypatch)
+    process.load, process.objects = load, objects
+    for _ in range(25):
+        process.releaser.release_if_idle()
+    assert process.collections == collections
