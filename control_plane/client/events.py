@@ -11,7 +11,8 @@ import asyncio
 import contextlib
 import logging
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -29,6 +30,10 @@ _BURST = 25
 _REFILL_SECONDS = 300.0
 _AGGREGATE_AFTER = 10
 _AGGREGATE_WINDOW = 600.0
+#: The API server's default for ``--event-ttl``, in seconds.
+_EVENT_TTL = 3600.0
+
+_Entry = TypeVar("_Entry")
 
 
 class _StoredEvent(msgspec.Struct):
@@ -37,6 +42,7 @@ class _StoredEvent(msgspec.Struct):
     name: str
     namespace: str
     count: int
+    at: float
 
 
 class _Bucket(msgspec.Struct):
@@ -86,6 +92,7 @@ class EventRecorder:
 
         ``host`` overrides the recorder's, for recorders that several nodes share.
         """
+        self._forget_expired()
         reference = reference_to(obj)
         if field_path:
             reference["fieldPath"] = field_path
@@ -99,6 +106,16 @@ class EventRecorder:
             self._queue.put_nowait(body)
         except asyncio.QueueFull:
             log.warning("event queue is full, dropping %s of %s", reason, reference.get("name"))
+
+    def _forget_expired(self) -> None:
+        """Drops the oldest entries that no longer have an effect, or the caches would grow for hours."""
+        now = self._clock.monotonic()
+        _drop_oldest_while(self._stored_events, lambda event: now - event.at > _EVENT_TTL)
+        _drop_oldest_while(self._similar_events, lambda events: now - events.at > _AGGREGATE_WINDOW)
+        _drop_oldest_while(
+            self._rate_limit_buckets,
+            lambda bucket: bucket.tokens + (now - bucket.at) / _REFILL_SECONDS >= _BURST,
+        )
 
     def _take_rate_limit_token(self, key: str) -> bool:
         """A token bucket per object and event type: 25 at once, one every five minutes after."""
@@ -199,12 +216,20 @@ class EventRecorder:
                     raise
             else:
                 stored_event.count += 1
+                stored_event.at = self._clock.monotonic()
                 self._stored_events[key] = stored_event
                 return
         await self._client.create(EVENTS, body)
-        self._stored_events[key] = _StoredEvent(body["metadata"]["name"], body["metadata"]["namespace"], 1)
+        self._stored_events[key] = _StoredEvent(
+            body["metadata"]["name"], body["metadata"]["namespace"], 1, self._clock.monotonic()
+        )
         if len(self._stored_events) > _CACHE_SIZE:
             self._stored_events.popitem(last=False)
+
+
+def _drop_oldest_while(cache: OrderedDict[Any, _Entry], is_expired: Callable[[_Entry], bool]) -> None:
+    while cache and is_expired(next(iter(cache.values()))):
+        cache.popitem(last=False)
 
 
 def reference_to(obj: Mapping[str, object]) -> Object:

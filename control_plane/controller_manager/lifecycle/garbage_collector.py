@@ -13,7 +13,7 @@ import functools
 import logging
 from collections.abc import Callable
 
-from control_plane.api import scheme, v1
+from control_plane.api import memo, scheme, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import Object, key_of, metadata, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
@@ -63,7 +63,7 @@ class GarbageCollector:
         self._graph: dict[str, Node] = {}
         self._dependents_of: dict[str, set[str]] = {}
         #: The namespace, UID, group, kind and name of owners that are known to be absent.
-        self._absent_owners: set[tuple[str, ...]] = set()
+        self._absent_owners: memo.Memo[tuple[str, ...], None] = memo.Memo(_MAX_ABSENT_OWNERS)
         #: The dependent and owner UIDs of cross-namespace references that were already reported.
         self._reported_owners: set[tuple[str, str]] = set()
         self._recorder = context.recorder("garbage-collector-controller")
@@ -200,7 +200,7 @@ class GarbageCollector:
             tuple(meta.get("finalizers") or ()),
         )
         self._graph[uid] = node
-        self._absent_owners.discard((node.key.namespace, uid, *node.identity))
+        self._absent_owners.pop((node.key.namespace, uid, *node.identity), None)
         for removed_owner in old_owners - new_owners:
             self._dependents_of.get(removed_owner, set()).discard(uid)
             self._enqueue(removed_owner)
@@ -237,9 +237,7 @@ class GarbageCollector:
                     self._enqueue(parent.uid)
 
     def _record_absent_owner(self, owner: tuple[str, ...]) -> None:
-        if len(self._absent_owners) >= _MAX_ABSENT_OWNERS:
-            self._absent_owners.clear()
-        self._absent_owners.add(owner)
+        self._absent_owners.store(owner, None)
 
     def _dependents(self, uid: str) -> list[Node]:
         return [node for item in self._dependents_of.get(uid, ()) if (node := self._graph.get(item))]

@@ -105,3 +105,13 @@ async def test_a_flood_of_warnings_does_not_hide_normal_events(recording: Record
         recording.recorder.event(POD, "Warning", "Unhealthy", "Readiness probe failed")
     recording.recorder.event(POD, "Normal", "Killing", "Stopping container c")
     assert [event["reason"] for event in await recording.flush_events()] == ["Unhealthy", "Killing"]
+
+
+async def test_event_caches_forget_objects_without_recent_events(recording: Recording) -> None:
+    recorder = recording.recorder
+    for number in range(5):
+        recorder.event({**POD, "metadata": {"name": "p", "uid": str(number)}}, "Normal", "Started", "Started")
+        await recording.flush_events()
+        await recording.clock.advance(2000)
+    caches = recorder._stored_events, recorder._similar_events, recorder._rate_limit_buckets
+    assert [len(cache) for cache in caches] == [2, 1, 1]
