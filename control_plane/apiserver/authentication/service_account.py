@@ -174,7 +174,7 @@ class ServiceAccountAuthenticator:
             try:
                 key.verify(token)
             except PyJWTError as error:
-                failure = failure or error
+                failure = failure or error.with_traceback(None)  # It would refer to this frame.
                 continue
             try:
                 if issuer == LEGACY_ISSUER:

@@ -53,7 +53,8 @@ class UnionAuthenticator:
             try:
                 user = await authenticator.authenticate(credentials)
             except errors.StatusError as error:
-                failures.append(error)
+                # A traceback would refer to this frame, and keep the connection in a reference cycle.
+                failures.append(error.with_traceback(None))
                 continue
             if user is not None:
                 # Authenticators reuse their user objects, and consecutive requests often have the same user.
@@ -65,12 +66,12 @@ class UnionAuthenticator:
             try:
                 token = websocket_token(credentials.headers)
             except errors.StatusError as error:
-                failures.append(error)
+                failures.append(error.with_traceback(None))
         if token:
             try:
                 result = await self.authenticate_token(token, ())
             except errors.StatusError as error:
-                failures.append(error)
+                failures.append(error.with_traceback(None))
             else:
                 if result is not None:
                     credentials.annotations = result.annotations
@@ -104,7 +105,10 @@ class UnionAuthenticator:
                 user = with_authenticated_group(result.user)
                 return result if user is result.user else msgspec.structs.replace(result, user=user)
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback refers to this frame.
         return None
 
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from control_plane.api import errors
+from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import (
     options,
@@ -61,14 +62,14 @@ async def watch(
     renderer = target.renderer(response_format)
     counters = watch_metrics.WatchCounters(context.info)
     open_watch: OpenWatch | None = None
-    refusal: errors.StatusError | None = None
+    refusal: Object | None = None
     try:
         open_watch = await target.registry.watch(context, target.storage_namespace(context), watch_options)
     except errors.StatusError as error:
         if error.code != 410:
             raise
         # Clients expect an expired resourceVersion as an ERROR event in a started watch.
-        refusal = error
+        refusal = error.status
     if context.accidents is not None and open_watch is not None:
         context.accidents.on_watch_started(open_watch.watch)
     try:
@@ -78,7 +79,7 @@ async def watch(
         output = watch_output.open_watch_output(request, response_format)
         if open_watch is None:
             assert refusal is not None
-            await output.run(output.send([renderer.error_frame(refusal.status)]))
+            await output.run(output.send([renderer.error_frame(refusal)]))
         else:
             deadline = time.monotonic() + seconds
             phase = request.connection.jitter_fraction

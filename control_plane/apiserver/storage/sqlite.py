@@ -201,7 +201,8 @@ class SQLiteBackend:
                 try:
                     job.result = job.run(table)
                 except _EXPECTED_ERRORS as expected_error:
-                    job.error = expected_error
+                    # The traceback would lead back to the job.
+                    job.error = expected_error.with_traceback(None)
             return table.commit()
         except Exception as error:
             # The jobs share a transaction, so an I/O error or a full disk fails all of them.

@@ -62,8 +62,7 @@ class Connection(protocol.ClientProtocol):
             if len(data) > limit:
                 self.reusable = False
                 raise ResponseTooLarge(f"the response body is larger than {limit} bytes")
-            if self._error is not None:
-                raise self._error
+            self._raise_if_broken()
             return Response(self.status, {name.lower(): value for name, value in self.header_fields}, data)
         finally:
             self.has_served_request = True

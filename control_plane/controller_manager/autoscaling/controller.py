@@ -330,7 +330,8 @@ class HorizontalPodAutoscalerController:
         """
         target, settings = self._resolve_target_pods(key, scale), self._calculation_settings(autoscaler)
         proposals: list[MetricProposal] = []
-        failures: list[MetricFailed] = []
+        # Not the errors themselves, whose tracebacks refer to this frame.
+        failures: list[tuple[str, str, str]] = []
         metrics = autoscaler["spec"]["metrics"]
         # Clients match statuses to metrics by position, so a failed metric leaves an empty entry.
         status["currentMetrics"] = [{"type": ""} for _ in metrics]
@@ -343,16 +344,16 @@ class HorizontalPodAutoscalerController:
                 )
             except MetricFailed as failure:
                 self._recorder.event(autoscaler, "Warning", failure.reason, str(failure))
-                failures.append(failure)
+                failures.append((failure.reason, str(failure), failure.summary))
             else:
                 status["currentMetrics"][position] = proposals[-1].status
         best_proposal = max(proposals, key=lambda proposal: proposal.replicas, default=None)
         if best_proposal is None or (failures and best_proposal.replicas < target.wanted):
-            first_failure = failures[0]
-            text = f"the HPA was unable to compute the replica count: {first_failure}"
+            reason, message, first_summary = failures[0]
+            text = f"the HPA was unable to compute the replica count: {message}"
             summary = f"({len(failures)} invalid out of {len(metrics)})"
-            event = _NOT_COMPUTED, f"invalid metrics {summary}, first error is: {first_failure.summary}"
-            raise _SyncFailed("ScalingActive", first_failure.reason, text, event)
+            event = _NOT_COMPUTED, f"invalid metrics {summary}, first error is: {first_summary}"
+            raise _SyncFailed("ScalingActive", reason, text, event)
         text = f"the HPA was able to successfully calculate a replica count from {best_proposal.metric}"
         self._set_hpa_condition(status, "ScalingActive", True, "ValidMetricFound", text)
         return best_proposal

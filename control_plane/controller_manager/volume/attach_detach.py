@@ -257,7 +257,10 @@ class AttachDetachController:
         if notified_pods := self._notified_pods.pop(name, set()) & waiting_pods:
             self._notified_pods[name] = notified_pods
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback refers to this frame.
         return min((delay for delay in delays if delay is not None), default=None)
 
     def _consumers_by_node(self, volume: str) -> dict[str, _Consumers]:

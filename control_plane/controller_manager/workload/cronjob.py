@@ -189,7 +189,10 @@ class CronJobController:
             )
             self._cron_job_informer.cache_own_write(updated_cron_job)
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback refers to this frame.
         return wait_seconds
 
     async def _refresh_if_stale(self, cron_job: v1.CronJob, jobs: list[v1.Job]) -> v1.CronJob:

@@ -158,7 +158,10 @@ class JobController:
         pods = [self._pod_informer.lister.get_by_key(key_of(pod)) or pod for pod in pods]
         await self._write_status_and_remove_finalizers(key, job, counts, pods, end)
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback refers to this frame.
         overdue_seconds = job_completion.seconds_past_deadline(job, now)
         if overdue_seconds is not None and overdue_seconds < 0:
             wait_seconds = min(

@@ -141,7 +141,10 @@ class ReplicaSetController:
         )
         await self._update_status(current_set, active_pods, terminating_count, failure)
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback refers to this frame.
         return seconds_until_next_available(
             active_pods, int(current_set["spec"].get("minReadySeconds") or 0), self._clock.now()
         )

@@ -223,17 +223,16 @@ class _Checker:
         )
         return types.ERROR
 
+    def collect_type_parameters(self, type_: Type, names: dict[str, Type]) -> None:
+        if type_.kind == "param":
+            names.setdefault(type_.name, self.new_type_parameter())
+        for inner_type in type_.parameters:
+            self.collect_type_parameters(inner_type, names)
+
     def instantiate_overload(self, overload: functions.Overload) -> tuple[list[Type], Type]:
         names: dict[str, Type] = {}
-
-        def collect_type_parameters(type_: Type) -> None:
-            if type_.kind == "param":
-                names.setdefault(type_.name, self.new_type_parameter())
-            for inner_type in type_.parameters:
-                collect_type_parameters(inner_type)
-
         for arg in (*overload.args, overload.result_type):
-            collect_type_parameters(arg)
+            self.collect_type_parameters(arg, names)
         args = [unification.instantiate(names, arg) for arg in overload.args]
         return args, unification.instantiate(names, overload.result_type)
 

@@ -161,15 +161,16 @@ class _Parser:
         while token := self.accept(operator):
             offsets.append(token.offset)
             terms.append(self.parse_logical_chain("&&") if is_or else self.parse_binary_operation(0))
-        name = f"_{operator}_"
+        return self.build_balanced_tree(f"_{operator}_", terms, offsets)
 
-        def build_balanced_tree(low: int, high: int) -> syntax.Node:
-            midpoint = (low + high + 1) // 2
-            left = terms[midpoint] if midpoint == low else build_balanced_tree(low, midpoint - 1)
-            right = terms[midpoint + 1] if midpoint == high else build_balanced_tree(midpoint + 1, high)
-            return syntax.Call(offsets[midpoint], name, None, [left, right])
-
-        return build_balanced_tree(0, len(offsets) - 1) if offsets else terms[0]
+    def build_balanced_tree(self, name: str, terms: list[syntax.Node], offsets: list[int]) -> syntax.Node:
+        """Joins the terms with the operator ``name``. ``offsets`` are those of the operators between them."""
+        if not offsets:
+            return terms[0]
+        midpoint = len(offsets) // 2
+        left = self.build_balanced_tree(name, terms[: midpoint + 1], offsets[:midpoint])
+        right = self.build_balanced_tree(name, terms[midpoint + 1 :], offsets[midpoint + 1 :])
+        return syntax.Call(offsets[midpoint], name, None, [left, right])
 
     def parse_binary_operation(self, weakest: int) -> syntax.Node:
         """Operators that bind at least as strongly as `weakest`, from left to right."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import abc
 import asyncio
+import copy
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable
@@ -161,6 +162,8 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
 
     def abort(self) -> None:
         self.reusable = False
+        # `connection_lost` is not called if connecting failed or was cancelled.
+        self._parser = _UNUSED_PARSER
         if self.transport is not None:
             self.transport.abort()
 
@@ -171,7 +174,7 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
         self.transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_response_complete or self._error is not None:
+        if self._is_response_complete or self._error is not None or self._parser is _UNUSED_PARSER:
             self.abort()  # Unsolicited data must not be mistaken for the next response.
         elif self._is_upgraded:
             self.on_body(data)
@@ -274,9 +277,13 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
             self._is_reading_paused = False
             self.transport.resume_reading()
 
-    async def _wait_for_data(self) -> None:
+    def _raise_if_broken(self) -> None:
+        """Raises a copy of the error, because the traceback refers to this connection."""
         if self._error is not None:
-            raise self._error
+            raise copy.copy(self._error) if isinstance(self._error, OSError) else self._error
+
+    async def _wait_for_data(self) -> None:
+        self._raise_if_broken()
         self._read_waiter = asyncio.get_running_loop().create_future()
         await self._read_waiter
 

@@ -236,6 +236,7 @@ class Server:
             return await _send_response(incoming_request, await self._call_handler(incoming_request, body))
         finally:
             self._handler_tasks.discard(task)
+            del task  # A cancelled task keeps its error, whose traceback refers to this frame.
 
     async def _call_handler(self, incoming_request: core.Request, body: bytes) -> Response:
         target = (

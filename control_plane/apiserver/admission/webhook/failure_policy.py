@@ -37,7 +37,10 @@ def apply(webhook: Webhook, attributes: AdmissionAttributes, annotation: str) ->
         call.add_audit_annotation(attributes, annotation, webhook.name)
     except call.Rejected as error:
         outcome.record_rejected(error)
-        raise error.status_error from error
+        try:
+            raise error.status_error from error
+        finally:
+            del error.status_error  # The two errors would refer to each other.
     except errors.StatusError:
         outcome.record_internal_error()
         raise

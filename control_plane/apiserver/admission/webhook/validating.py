@@ -72,7 +72,10 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
         for refusal in rejections[1:]:
             log.error("%s", refusal.message)
         if rejections:
-            raise rejections[0]
+            try:
+                raise rejections[0]
+            finally:
+                rejections.clear()  # Their tracebacks refer to this list.
 
     async def _versioned_objects(
         self, webhook_calls: list[call.Invocation], attributes: AdmissionAttributes

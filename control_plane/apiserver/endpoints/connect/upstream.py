@@ -97,24 +97,22 @@ async def open_request(
         StatusError: 500, the backend cannot be reached.
     """
     name = host if context is not None else None
-    failure: OSError | None = None
+    failure = ""
     for address in addresses or (host,):
         try:
             async with asyncio.timeout(connect_timeout):
                 upstream = await sockets.connect(
                     Upstream, host=address, port=port, ssl=context, server_hostname=name
                 )
+        except ssl.SSLError as error:
+            failure = error_messages.describe_transport_error(error)
+            continue
         except OSError as error:
-            failure = error
+            failure = f"dial tcp {host}:{port}: {str(error) or 'i/o timeout'}"
             continue
         send_request_head(upstream, host, port, method, target, headers)
         return upstream
-    if isinstance(failure, ssl.SSLError):
-        raise errors.internal_error(
-            f"error dialing backend: {error_messages.describe_transport_error(failure)}"
-        ) from failure
-    detail = str(failure) or "i/o timeout"
-    raise errors.internal_error(f"error dialing backend: dial tcp {host}:{port}: {detail}") from failure
+    raise errors.internal_error(f"error dialing backend: {failure}")
 
 
 def send_request_head(
