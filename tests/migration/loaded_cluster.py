@@ -122,12 +122,9 @@ class LoadedCluster:
     def up_killed_in_each_step(self, *options: str) -> str:
         """Runs `up` again and again, and kills it once in each step of the migration."""
         killed: set[str] = set()
-        argv = [*kubeforge_command(), "up", "-v", "-i", str(self.cluster.inventory), *options]
         for _ in range(30):
             step, output, lines_left = "", "", 0
-            with subprocess.Popen(
-                argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-            ) as process:
+            with self._start_up(*options) as process:
                 for line in process.stdout:
                     output += line
                     if match := re.search(r"\S+, step \d+ of \d+", line):
@@ -135,7 +132,8 @@ class LoadedCluster:
                         step, lines_left = match[0], 0 if match[0] in killed else 2
                         killed.add(step)
                     elif lines_left and re.search("changed: |replacing pods|moving ", line):
-                        lines_left -= 1
+                        # The step that adds the temporary routes may print no second such line.
+                        lines_left = 0 if "to the temporary routes" in line else lines_left - 1
                         if not lines_left:
                             process.kill()
                             break
@@ -143,13 +141,33 @@ class LoadedCluster:
                 assert process.returncode == 0, output
                 return output
             print(f"killed in {step}: {output.splitlines()[-1]}", flush=True)
-            # The machines release the lock when they notice that the connection is gone.
-            eventually(self._is_unlocked, seconds=120, what="the end of the killed run's lock")
+            self._wait_until_unlocked()
         raise AssertionError("the migration does not end")
 
-    def _is_unlocked(self) -> bool:
+    def up_killed_at(self, text: str, *options: str) -> None:
+        """Runs `up` until it prints `text`."""
+        output = ""
+        with self._start_up(*options) as process:
+            for line in process.stdout:
+                output += line
+                if text in line:
+                    process.kill()
+                    break
+        assert process.returncode < 0, output
+        self._wait_until_unlocked()
+
+    def _start_up(self, *options: str) -> subprocess.Popen[str]:
+        argv = [*kubeforge_command(), "up", "-v", "-i", str(self.cluster.inventory), *options]
+        return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    def _wait_until_unlocked(self) -> None:
+        """The machines release the lock when they notice that the connection is gone."""
         command = (*kubeforge_command(), "state", "pull", "-i", self.cluster.inventory)
-        return "has been running" not in run(*command, expect=None).stderr
+        eventually(
+            lambda: "has been running" not in run(*command, expect=None).stderr,
+            seconds=120,
+            what="the end of the killed run's lock",
+        )
 
     def start_load(self) -> None:
         cluster = self.cluster

@@ -35,7 +35,7 @@ _COMMON_FILES = ("/etc/NetworkManager/conf.d/kubeforge-cni.conf", "/etc/kubeforg
 _INCIDENTAL_KEYS = (
     *(f"api ConfigMap {NAMESPACE}/*", "api *kubeforge-verify*", "* /run/cni-ipam-state*", "* /run/netns"),
     *("* /var/lib/cni", "* /var/lib/cni/results", "* /var/lib/kubelet/pods"),
-    *("* /var/log/pods", "* /var/log/containers"),
+    *("* /var/log/pods", "* /var/log/containers", "* /var/lib/kubelet/image_manager"),
 )
 #: The first pod creates the bridge. Calico mounts the BPF file system, which servers have from boot.
 _INCIDENTAL_LINES = re.compile(r"\bcni0(?!-)|^/sys/fs/bpf$")
@@ -122,6 +122,16 @@ def test_calico_and_back_with_policies_enforced(site: LoadedCluster) -> None:
     with _round_trip(site, "vxlan"):
         _change(site, "calico")
         _change(site, "kubeforge")
+
+
+def test_going_back_in_the_middle_of_a_change(site: LoadedCluster, flannel: Object) -> None:
+    with _round_trip(site, "routes"), site.undisturbed(enforces_policies=False):
+        network = site.settings["network"]
+        site.change(network=network | {"plugin": "flannel"}, **flannel)
+        site.up_killed_at("w1: waiting for flannel to be ready", FLAG)
+        site.change(network=network, addons=None, images=None)
+        assert FLAG in site.cluster.kubeforge("up", expect=4, seconds=600).stderr
+        site.up(FLAG)
 
 
 @pytest.mark.parametrize(

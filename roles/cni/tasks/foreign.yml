@@ -6,7 +6,6 @@
 - name: Configure the machine for a third-party CNI plugin
   kubeforge.machine.files:
     directories:
-      - {path: /etc/kubeforge}
       - {path: "{{ cni_conf_dir }}"}
       - {path: "{{ cni_bin_dir }}"}
     files:
