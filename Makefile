@@ -171,9 +171,6 @@ test-ha: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 test-convergence-sample: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 	$(CLUSTER_TESTS) tests/convergence -m tier2
 
-test-convergence: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## every change of the inventory gives the same cluster as a fresh install; needs Go 1.26
-	$(CLUSTER_TESTS) -rP tests/convergence tests/migration
-
 test-platform: $(STAMP) $(APT_STAMP) $(CLIENTS)  ## Calico, Prometheus, operators and GitOps through an upgrade and a restore; PLATFORM_SOURCES=DIRECTORY
 	$(CLUSTER_TESTS) --capture=no tests/platform_stack/test_platform.py
 
@@ -234,6 +231,9 @@ UPSTREAM_OLDER_BIN ?= .cache/upstream-older/bin
 
 test-upstream: $(STAMP) $(APT_STAMP) $(CLIENTS) $(UPSTREAM_BIN)/kubelet $(UPSTREAM_OLDER_BIN)/kubelet  ## upstream's binaries next to ours, and the adoption of kubeadm clusters
 	$(BIN)/pytest -q -rP tests/upstream
+
+test-convergence: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi $(UPSTREAM_BIN)/kubelet $(UPSTREAM_OLDER_BIN)/kubelet  ## every change of the inventory gives the same cluster as a fresh install; needs Go 1.26 and micromamba
+	$(CLUSTER_TESTS) -rP tests/convergence tests/migration
 
 OPENSEARCH ?= .cache/opensearch/bin/opensearch
 .cache/opensearch/bin/opensearch:

@@ -1,6 +1,6 @@
 """One cluster starts on upstream's older binaries, and ends with nothing but its data in common.
 
-It gets Calico's images as tests/migration/test_network_plugin.py does.
+It gets Calico's images as test_network_plugin.py does, and upstream's binaries from `tests/releases.py`.
 """
 
 from __future__ import annotations
