@@ -31,7 +31,13 @@ _FIRST_BACKOFF = 0.1
 _MAX_BACKOFF = 10.0
 #: Upstream's older API servers, which may run instead of ours, lack these. They then count as empty, because
 #: waiting for them would stop the scheduler and all controllers.
-_OPTIONAL_RESOURCES = frozenset({"clustertrustbundles", "devicetaintrules", "podcertificaterequests"})
+_OPTIONAL_RESOURCES = frozenset(
+    (
+        *("clustertrustbundles", "podcertificaterequests", "storageversionmigrations"),
+        *("mutatingadmissionpolicies", "mutatingadmissionpolicybindings", "volumeattributesclasses"),
+        *("deviceclasses", "devicetaintrules", "resourceclaims", "resourceclaimtemplates", "resourceslices"),
+    )
+)
 #: A watch that closes within this many seconds without any event counts as failed.
 _SHORT_WATCH_SECONDS = 1.0
 _PAGE_SIZE = 500
