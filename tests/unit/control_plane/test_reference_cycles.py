@@ -4,49 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import socket
 import types
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from control_plane.api import errors
-from control_plane.api.resources import HORIZONTAL_POD_AUTOSCALERS
 from control_plane.apiserver.admission.webhook import call, failure_policy
 from control_plane.apiserver.aggregator import transport
 from control_plane.apiserver.authentication import interface, union
 from control_plane.apiserver.endpoints.connect import upstream
 from control_plane.apiserver.webhook import connection as webhook
-from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
-from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from control_plane.lib.http import client, server
-from tests.unit.control_plane.client.fake_server import unavailable_error
-from tests.unit.control_plane.controller_manager.autoscaling.test_hpa_failures import TARGET, WithoutMetrics
-from tests.unit.control_plane.controller_manager.volume.test_attach_detach_state import CSI, Storage
+from tests.unit.control_plane.reference_cycles import no_garbage_of
 
 connection_classes = pytest.mark.parametrize(
     "connection_class",
     [client.Connection, webhook.Connection, transport.Connection],
     ids=["component", "webhook", "aggregator"],
 )
-
-
-@contextlib.contextmanager
-def no_garbage_of(*classes: type) -> Iterator[None]:
-    """Fails if the block leaves instances that only a garbage collection would free."""
-    gc.collect()
-    gc.disable()
-    try:
-        yield
-        gc.set_debug(gc.DEBUG_SAVEALL)
-        gc.collect()
-        assert [repr(item) for item in gc.garbage if isinstance(item, classes)] == []
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
-        gc.enable()
 
 
 @connection_classes
@@ -131,32 +108,3 @@ def test_webhook_denial_leaves_no_cycle():
 
     with no_garbage_of(call.Rejected), contextlib.suppress(errors.StatusError):
         deny()
-
-
-async def test_failed_hpa_metric_leaves_no_cycle():
-    world = WithoutMetrics()
-    world.create_deployment_and_hpa(1, 1)
-    metric = {"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": TARGET}}
-    await world.change(HORIZONTAL_POD_AUTOSCALERS, "web", {"spec": {"metrics": [metric]}})
-    async with world.running(HorizontalPodAutoscalerController):
-        with no_garbage_of(Exception):
-            await world.clock.advance(30)
-        assert "FailedGetPodsMetric" in world.events()
-
-
-async def test_failed_volume_attachment_leaves_no_cycle(caplog):
-    caplog.set_level("ERROR")  # Captured records would keep the errors reachable.
-    world, failed_verbs = Storage(), []
-
-    def fail(verb: str) -> None:
-        failed_verbs.append(verb)
-        raise unavailable_error()
-
-    async with world.running(AttachDetachController):
-        world.fail = fail
-        with no_garbage_of(Exception):
-            world.add_volume(CSI)
-            world.add_pod("n1")
-            await world.clock.advance(1)
-        world.fail = lambda _: None
-    assert "create volumeattachments" in failed_verbs

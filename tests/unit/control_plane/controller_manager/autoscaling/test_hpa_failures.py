@@ -12,6 +12,7 @@ from control_plane.api.resources import DEPLOYMENTS, EVENTS, HORIZONTAL_POD_AUTO
 from control_plane.controller_manager.autoscaling import replicas
 from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
 from tests.unit.control_plane.controller_manager.autoscaling.external_metrics import ExternalMetricWorld
+from tests.unit.control_plane.reference_cycles import no_garbage_of
 
 TARGET = {"type": "AverageValue", "averageValue": "1"}
 SERVICE = {"apiVersion": "v1", "kind": "Service", "name": "web"}
@@ -102,3 +103,14 @@ def test_hpa_uses_effective_pod_requests_with_pod_level_resources() -> None:
     assert replicas.requests_of([pod], "cpu") == {"p": 310}
     with pytest.raises(replicas.NoProposal, match="missing pod-level request for gpu in Pod p"):
         replicas.requests_of([pod], "gpu")
+
+
+async def test_failed_hpa_metric_leaves_no_cycle():
+    world = WithoutMetrics()
+    world.create_deployment_and_hpa(1, 1)
+    metric = {"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": TARGET}}
+    await world.change(HORIZONTAL_POD_AUTOSCALERS, "web", {"spec": {"metrics": [metric]}})
+    async with world.running(HorizontalPodAutoscalerController):
+        with no_garbage_of(Exception):
+            await world.clock.advance(30)
+        assert "FailedGetPodsMetric" in world.events()

@@ -10,7 +10,9 @@ from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS as PVCS
 from control_plane.api.resources import PERSISTENT_VOLUMES as PVS
 from control_plane.client import paused_namespaces
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
+from tests.unit.control_plane.client.fake_server import unavailable_error
 from tests.unit.control_plane.controller_manager.world import World
+from tests.unit.control_plane.reference_cycles import no_garbage_of
 
 CSI = {"csi": {"driver": "example.com", "volumeHandle": "h"}}
 ISCSI = {"iscsi": {"targetPortal": "192.0.2.1", "iqn": "iqn.2026-01.test:a", "lun": 0}}
@@ -248,3 +250,21 @@ async def test_disk_moves_while_another_namespace_is_paused(source, name, monkey
         await world.start_rolling_update(source, name)
         await world.set_status("n1", volumesInUse=None)
         assert world.attached() == {"n2": [name]}
+
+
+async def test_failed_volume_attachment_leaves_no_cycle(caplog):
+    caplog.set_level("ERROR")  # Captured records would keep the errors reachable.
+    world, failed_verbs = Storage(), []
+
+    def fail(verb: str) -> None:
+        failed_verbs.append(verb)
+        raise unavailable_error()
+
+    async with world.running(AttachDetachController):
+        world.fail = fail
+        with no_garbage_of(Exception):
+            world.add_volume(CSI)
+            world.add_pod("n1")
+            await world.clock.advance(1)
+        world.fail = lambda _: None
+    assert "create volumeattachments" in failed_verbs
