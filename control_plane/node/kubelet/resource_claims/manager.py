@@ -209,9 +209,12 @@ class ClaimManager:
                 try:
                     await self._api.delete_collection(RESOURCE_SLICES, field_selector=node_selector)
                 except (errors.StatusError, rest.Unavailable) as error:
-                    log.warning("cannot delete ResourceSlices (%s), trying again: %s", node_selector, error)
-                else:
-                    self._absent_since[name] = math.inf
+                    if not errors.is_not_found(error):  # Upstream's 1.33 does not serve them.
+                        log.warning(
+                            "cannot delete ResourceSlices (%s), trying again: %s", node_selector, error
+                        )
+                        continue
+                self._absent_since[name] = math.inf
             await self._clock.sleep(_CLEANUP_INTERVAL_SECONDS)
 
     # ---- pods

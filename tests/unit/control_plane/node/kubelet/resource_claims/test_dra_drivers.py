@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api.errors import StatusError
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
@@ -44,6 +45,20 @@ async def test_resource_slices_of_unresponsive_drivers_are_deleted(tmp_path: Pat
     running.cancel()
     server.close()
     assert api.deleted[1:] == ["spec.nodeName=n,spec.driver=dead"]
+
+
+async def test_resource_slices_are_not_deleted_again_if_they_are_not_served(tmp_path: Path) -> None:
+    class OlderApi(Api):
+        async def delete_collection(self, _: object, *, field_selector: str) -> None:
+            self.deleted.append(field_selector)
+            raise StatusError(404, "", "404 page not found")
+
+    api: Any = OlderApi()
+    clock = FakeClock()
+    running = asyncio.create_task(ClaimManager(api, clock, str(tmp_path), "n", lambda _: None).run())
+    await wait_for_deletions(clock, api, 2)
+    running.cancel()
+    assert api.deleted == ["spec.nodeName=n"]
 
 
 async def test_dra_driver_with_unknown_api_version_is_rejected(tmp_path: Path) -> None:
