@@ -49,6 +49,11 @@ Transform = Callable[[Any], Any]
 INFORMERS: weakref.WeakSet[Informer[Any]] = weakref.WeakSet()
 
 
+def is_unserved(error: StatusError, resource: GroupVersionResource) -> bool:
+    """Whether an older API server lacks the whole resource. The 404 for a missing object has its name."""
+    return is_not_found(error) and resource.resource in _OPTIONAL_RESOURCES and "name" not in error.details
+
+
 def set_page_size(size: int) -> None:
     """Sets the number of objects that all informers list at a time."""
     global _PAGE_SIZE
@@ -181,6 +186,7 @@ class Informer(Generic[ObjectT]):
         self._handlers: list[Handler] = []
         self._synced_event = asyncio.Event()
         self._may_be_stale = False
+        self._is_served = True
         self._resource_version = ""
         INFORMERS.add(self)
 
@@ -218,6 +224,11 @@ class Informer(Generic[ObjectT]):
         """Whether a list or watch has failed, and nothing has arrived since."""
         return self._may_be_stale
 
+    @property
+    def is_served(self) -> bool:
+        """False while the cache is empty only because the API server has never served the resource."""
+        return self._is_served
+
     async def wait_for_sync(self) -> None:
         await self._synced_event.wait()
 
@@ -252,9 +263,10 @@ class Informer(Generic[ObjectT]):
                     if not has_relisted:
                         has_relisted = True
                         continue
-                elif is_not_found(error) and self.resource.resource in _OPTIONAL_RESOURCES:
+                elif is_unserved(error, self.resource):
                     if not self.has_synced:
                         log.warning("%s: this API server does not serve them", self.resource.resource)
+                        self._is_served = False
                     self._synced_event.set()
                 else:
                     log.warning("%s: list or watch was rejected: %s", self.resource.resource, error)
@@ -290,6 +302,7 @@ class Informer(Generic[ObjectT]):
         for key in set(self.lister.keys()) - seen:
             self._remove_and_notify(key)
         self._resource_version = page.resource_version
+        self._is_served = True
         self._synced_event.set()
 
     def _apply_event(self, event_type: str, obj: Any) -> None:

@@ -18,6 +18,9 @@ from control_plane.controller_manager.context import ControllerContext
 
 SERVING: Final = "kubernetes.io/kube-apiserver-serving"
 
+#: How often to check whether an older API server has been replaced by one that serves ClusterTrustBundles.
+_UNSERVED_RETRY_SECONDS = 10.0
+
 
 class ServingBundlePublisher:
     """Publishes the API server's serving CA as one ClusterTrustBundle, named by its hash."""
@@ -43,6 +46,8 @@ class ServingBundlePublisher:
         await self._controller.run()
 
     async def reconcile(self, signer: str) -> float | None:
+        if not self._trust_bundle_informer.is_served:
+            return _UNSERVED_RETRY_SECONDS
         digest = hashlib.sha256(self._trust_anchors_pem.encode()).digest()[:12].hex()
         name = f"{signer.replace('/', ':')}:{digest}"
         spec: v1.ClusterTrustBundleSpec = {"signerName": signer, "trustBundle": self._trust_anchors_pem}

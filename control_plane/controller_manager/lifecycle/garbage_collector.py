@@ -19,7 +19,7 @@ from control_plane.api.meta import Object, key_of, metadata, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
 from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
-from control_plane.client.informer import Informer
+from control_plane.client.informer import Informer, is_unserved
 from control_plane.client.rest import MERGE, STRATEGIC, Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
@@ -344,7 +344,8 @@ class GarbageCollector:
         try:
             live_owner = await self._client.get(resource, str(owner["name"]), namespace)
         except StatusError as error:
-            if is_not_found(error):
+            # An owner that this API server does not serve may still be stored, so the lookup is retried.
+            if is_not_found(error) and not is_unserved(error, resource):
                 self._record_absent_owner(identity)
                 return True
             raise
