@@ -6,6 +6,7 @@ import datetime
 import pytest
 import yaml
 
+from control_plane.apiserver.authorization import rules
 from control_plane.apiserver.authorization.bootstrap_policy import cluster_roles, controller_roles
 from kubeforge import errors, resources
 from kubeforge.inventory import load
@@ -296,7 +297,7 @@ def test_roles_for_upstream_api_server_equal_our_default_roles(inventory):
     }
     assert rendered(inventory()) == []
     objects = rendered(inventory("1.34.3"))
-    assert len(objects) == 16
+    assert len(objects) == 22
     for obj in objects:
         name = obj["metadata"]["name"].rpartition(":")[2]
         default = defaults[obj["kind"], name]
@@ -304,6 +305,8 @@ def test_roles_for_upstream_api_server_equal_our_default_roles(inventory):
             assert obj["subjects"] == default["subjects"]
         elif name == "certificate-controller":  # Upstream has the rest of this role.
             assert obj["rules"] == [rule for rule in default["rules"] if rule["verbs"] == ["approve"]]
+        elif name in ("kube-scheduler", "node-controller", "pvc-protection-controller"):
+            assert not rules.uncovered_rules(rules.compile_rules(default), rules.compile_rules(obj))
         else:
             assert obj["rules"] == default["rules"]
 
