@@ -187,8 +187,8 @@ def _unavailable_features(
         )
     if _API not in builtin_names and _CONTROLLERS in builtin_names:
         yield (
-            "ResourceQuota usage is not recalculated, because that takes either our API server or upstream's "
-            "controller manager. Switch the controller manager too."
+            "ResourceQuota usage is not recalculated, and new quotas are not enforced, because that takes "
+            "either our API server or upstream's controller manager. Switch the controller manager too."
         )
     for name in sorted(upstream_names):
         for flag in sorted(
