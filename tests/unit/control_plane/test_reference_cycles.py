@@ -57,7 +57,7 @@ async def test_unreachable_kubelet_leaves_no_cycle():
     with socket.socket() as closed_port:
         closed_port.bind(("127.0.0.1", 0))
         with no_garbage_of(OSError):
-            with contextlib.suppress(errors.StatusError):
+            with pytest.raises(errors.StatusError, match="error dialing backend"):
                 await upstream.open_request(
                     *closed_port.getsockname(), None, "GET", "/", (), connect_timeout=30
                 )
