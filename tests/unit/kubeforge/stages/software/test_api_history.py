@@ -61,7 +61,7 @@ def test_written_versions_come_from_managed_fields_and_the_last_applied_manifest
 
 
 def helm_record(**release):
-    return base64.b64encode(gzip.compress(json.dumps(release).encode()))
+    return base64.b64encode(gzip.compress(json.dumps(release).encode(), mtime=0))
 
 
 @pytest.mark.parametrize(
