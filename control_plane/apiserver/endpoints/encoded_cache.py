@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from control_plane.apiserver.storage.interface import Entry
@@ -49,15 +49,24 @@ class EncodedCache:
         cached_item = self._previous_period_items.get(key)
         result = cached_item[1] if cached_item is not None and cached_item[0] is data else convert(data)
         with self._lock:
-            replaced_item = self._current_period_items.pop(key, None) or self._previous_period_items.pop(
-                key, None
-            )
-            if replaced_item is not None:
-                self.size_bytes -= _entry_size(*replaced_item)
-            size = self.size_bytes + _entry_size(data, result)
-            if size <= self._max_bytes:
-                self._current_period_items[key], self.size_bytes = (data, result), size
+            self._put(key, data, result)
         return result
+
+    def put_all(self, convert: Convert, entries: Iterable[Entry], results: Iterable[bytes]) -> None:
+        """Stores results that were computed in another way."""
+        with self._lock:
+            for entry, result in zip(entries, results, strict=True):
+                self._put((convert, entry.key), entry.data, result)
+
+    def _put(self, key: tuple[Convert, str], source: bytes, result: bytes) -> None:
+        replaced_item = self._current_period_items.pop(key, None) or self._previous_period_items.pop(
+            key, None
+        )
+        if replaced_item is not None:
+            self.size_bytes -= _entry_size(*replaced_item)
+        size = self.size_bytes + _entry_size(source, result)
+        if size <= self._max_bytes:
+            self._current_period_items[key], self.size_bytes = (source, result), size
 
     def peek_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes | None]:
         """Like ``peek`` for each entry, without a call for each."""
@@ -66,6 +75,9 @@ class EncodedCache:
             item[1] if (item := get_item((convert, entry.key))) and item[0] is entry.data else None
             for entry in entries
         ]
+
+    def has_capacity(self, size: int) -> bool:
+        return self.size_bytes + size + _ENTRY_OVERHEAD_BYTES <= self._max_bytes
 
     def expire(self) -> None:
         """Ends a period, and drops what was not used in it."""

@@ -9,18 +9,22 @@ Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, k8s.io/apiserver/pk
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate
 
 from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, schema
 from control_plane.api.meta import GroupVersionKind, Object
+from control_plane.api.protobuf_replicas import transcode_replicas
 from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, representations, responses
 from control_plane.apiserver.storage.interface import Entry, Event
 
 #: This kind stands in for PartialObjectMetadata, because metadata is field 1 in both.
 _WITH_METADATA = "io.k8s.api.core.v1.ConfigMap"
+#: The random characters that follow ``generateName``.
+_NAME_SUFFIX_LENGTH = 5
 
 
 class ProtobufRenderer(representations.Renderer):
@@ -64,7 +68,10 @@ class ProtobufRenderer(representations.Renderer):
         pacer, cache, convert = offloading.Pacer(), encoded_cache.shared_cache, self._transcoder
         for start in range(0, len(entries), responses.ENTRIES_PER_BATCH):
             group = entries[start : start + responses.ENTRIES_PER_BATCH]
-            for entry, message in zip(group, cache.peek_all(convert, group), strict=True):
+            messages = cache.peek_all(convert, group)
+            if self.kind.kind == "Pod" and not all(messages):
+                await self._encode_replicas(group, messages, pacer)
+            for entry, message in zip(group, messages, strict=True):
                 if message is None and len(entry.data) > responses.CHUNK_BYTES:
                     message = await offloading.offload(user, cache.get, convert, entry)
                 elif message is None:
@@ -75,6 +82,26 @@ class ProtobufRenderer(representations.Renderer):
             if pacer.is_pause_due:
                 await pacer.pause()
         return result
+
+    async def _encode_replicas(
+        self, pods: Sequence[Entry], messages: list[bytes | None], pacer: offloading.Pacer
+    ) -> None:
+        """Fills in the missing ``messages`` of pods that resemble each other."""
+        metadata_only, convert = bool(self.response_format.transform), self._transcoder
+        similar_pods: defaultdict[tuple[str, int], dict[int, bytes]] = defaultdict(dict)
+        for index, pod in enumerate(pods):
+            size = len(pod.data)
+            if messages[index] is None and size <= responses.CHUNK_BYTES:
+                prefix = pod.key[:-_NAME_SUFFIX_LENGTH]
+                if prefix[-1:] == "-":
+                    similar_pods[prefix, 0 if metadata_only else size][index] = pod.data
+        for replicas in similar_pods.values():
+            for results in transcode_replicas(replicas, convert, metadata_only=metadata_only):
+                for index, message in results.items():
+                    messages[index] = message
+                encoded_cache.shared_cache.put_all(convert, map(pods.__getitem__, results), results.values())
+                if pacer.is_pause_due:
+                    await pacer.pause()
 
     def render_list_chunks(self, messages: Sequence[bytes], metadata: Object) -> Iterator[bytes]:
         """The list of ``messages`` in pieces."""
@@ -91,6 +118,19 @@ class ProtobufRenderer(representations.Renderer):
 
     def _build_frame(self, event_type: str, envelope: bytes) -> bytes:
         return protobuf.watch_frame_header(event_type, len(envelope)) + envelope
+
+    async def prepare_initial_events(self, entries: Sequence[Entry]) -> None:
+        if self.kind.kind != "Pod":
+            return
+        pacer, cache = offloading.Pacer(), encoded_cache.shared_cache
+        for start in range(0, len(entries), responses.ENTRIES_PER_BATCH):
+            if not cache.has_capacity(responses.CHUNK_BYTES):
+                return
+            group = entries[start : start + responses.ENTRIES_PER_BATCH]
+            if not all(messages := cache.peek_all(self._transcoder, group)):
+                await self._encode_replicas(group, messages, pacer)
+            if pacer.is_pause_due:
+                await pacer.pause()
 
     def initial_event_frame(self, entry: Entry, columns: bool) -> representations.Frame:
         message, envelope_tail = self._cached_message(entry), protobuf.ENVELOPE_TAIL

@@ -201,6 +201,8 @@ class _EventSender:
     async def _send_initial_events(self) -> None:
         initial_entries = self._open_watch.initial
         pacer = offloading.Pacer()
+        if initial_entries:
+            await self._event_renderer.prepare_initial_events(initial_entries)
         for group, size in representations.batch_entries(initial_entries):
             is_large_batch = size > self._max_inline_bytes
             await self._output.send(
