@@ -254,9 +254,14 @@ class Http2Connection(asyncio.Protocol):
         step = self._peer_max_frame_size
         last_start = max(len(data) - 1, 0) // step * step
         if last_start:
+            if self._queued_bytes + len(data) > MAX_PIECE_BYTES:
+                self._flush()  # Otherwise the write buffer would split the data again.
+            if not self._write_queue:
+                self.loop.call_soon(self._flush)
             header = frames.encode_frame_header(frames.DATA, 0, stream_id, step)
-            payloads = [data[start : start + step] for start in range(0, last_start, step)]
-            self.write(header.join([b"", *payloads]))
+            for start in range(0, last_start, step):
+                self._write_queue += header, data[start : start + step]
+            self._queued_bytes += last_start + last_start // step * len(header)
         self.write(frames.encode_frame_header(frames.DATA, last_flags, stream_id, len(data) - last_start))
         self.write(data[last_start:])
 

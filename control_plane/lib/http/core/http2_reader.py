@@ -9,6 +9,9 @@ Source: RFC 9113, sections 3.4, 4 and 6.
 from __future__ import annotations
 
 import asyncio
+import re
+import struct
+from collections import Counter
 from collections.abc import Generator
 from typing import Protocol
 
@@ -32,6 +35,13 @@ _FIXED_SIZES = {
 _NEED_STREAM = frozenset((frames.DATA, frames.HEADERS, frames.PRIORITY_FRAME, frames.RST_STREAM))
 _NEED_NO_STREAM = frozenset((frames.SETTINGS, frames.PING, frames.GOAWAY))
 _ZERO_INCREMENTS = (b"\0\0\0\0", b"\x80\0\0\0")
+#: A valid WINDOW_UPDATE frame for the stream %b. It adds less than 1 MiB, so the sum of a run is valid too.
+_SMALL_UPDATE = rb"\0\0\x04\x08\0%b\0(?!\0\0\0)[\0-\x0f].."
+#: Consecutive updates for one stream and for the connection.
+_WINDOW_UPDATE_RUN = re.compile(
+    rb"%b(?:%b){3,511}" % (_SMALL_UPDATE % rb"([\0-\x7f]...)", _SMALL_UPDATE % rb"(?:\0\0\0\0|\1)"), re.DOTALL
+)
+_STREAM_AND_INCREMENT = struct.Struct(">5xLL")
 
 
 class Http2ConnectionError(Exception):
@@ -162,7 +172,11 @@ class FrameReader:
                     and self._has_settings
                     and self._partial_header_block is None
                 ):
-                    receiver.on_frame(frame_type, flags, stream_id, payload)
+                    if run := _WINDOW_UPDATE_RUN.match(data, offset - 9 - length):
+                        offset = run.end()
+                        self._merge_window_updates(receiver, run[0])
+                    else:
+                        receiver.on_frame(frame_type, flags, stream_id, payload)
                 else:
                     self._handle_frame(receiver, frame_type, flags, stream_id, payload)
         except Http2ConnectionError as protocol_error:
@@ -175,6 +189,15 @@ class FrameReader:
             if self.work_this_iteration >= MAX_WORK_PER_ITERATION:
                 self._parsing_deferred = True
                 asyncio.get_running_loop().call_soon(self._resume_parsing)
+
+    def _merge_window_updates(self, receiver: Receiver, run: bytes) -> None:
+        """Delivers one update for each stream, so that a blocked response continues in full frames."""
+        totals: dict[int, int] = {}
+        for (stream_id, increment), count in Counter(_STREAM_AND_INCREMENT.iter_unpack(run)).items():
+            totals[stream_id] = totals.get(stream_id, 0) + increment * count
+            self.work_this_iteration += count
+        for stream_id, total in totals.items():
+            receiver.on_frame(frames.WINDOW_UPDATE, 0, stream_id, frames.U32.pack(total))
 
     def _consume_preface(self, data: bytes) -> int:
         """Checks the connection preface and returns the number of bytes consumed."""

@@ -347,3 +347,38 @@ async def test_http2_shortcuts_send_the_same_bytes_as_handling_each_frame_alone(
             patch.setattr(http2, "MAX_PIECE_BYTES", frames.DEFAULT_FRAME_SIZE)
             is_same = output == await download_with_random_windows(seed)
         assert is_same, f"seed {seed}"
+
+
+async def download_with_runs_of_updates(seed: int) -> list[tuple[int, list[int], list[int]]]:
+    """Returns the number of bytes received and the errors after each run of window updates."""
+    rng, progress = random.Random(seed), []
+    client = await connect(server.HttpServer(handle, [], cast(Any, None), cast(Any, None)))
+    await client.send(request(1, "/?900000"))
+    for _ in range(4):
+        updates = [
+            encode_frame(WINDOW_UPDATE, 0, rng.randrange(2), u32(rng.choice((1, 256, 8192, 8192, 65_536))))
+            for _ in range(rng.randrange(30))
+        ]
+        unusual_update = encode_frame(
+            WINDOW_UPDATE, 0, rng.choice((0, 1, 1, 1, 7, 1 << 31)), u32(rng.choice((0, 5, 5, 5, 1 << 20)))
+        )
+        updates.insert(rng.randint(0, len(updates)), unusual_update)
+        data = b"".join(updates)
+        cut = rng.randrange(len(data))
+        await client.send(data[:cut])
+        await client.send(data[cut:])
+        progress.append(
+            (sum(map(len, client.received(DATA))), client.errors(GOAWAY), client.errors(RST_STREAM))
+        )
+    client.connection.connection_lost(None)
+    return progress
+
+
+async def test_http2_merged_window_updates_release_as_much_data_as_single_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for seed in range(100):
+        progress = await download_with_runs_of_updates(seed)
+        with monkeypatch.context() as patch:
+            patch.setattr(http2_reader, "_ZERO_INCREMENTS", Everything())
+            assert progress == await download_with_runs_of_updates(seed), f"seed {seed}"
