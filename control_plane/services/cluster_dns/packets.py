@@ -73,7 +73,8 @@ class Response(msgspec.Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        return len(self.head) + sum(map(len, self.addresses)) + len(self.tail)
+        size = len(self.head) + len(self.tail)
+        return size + sum(map(len, self.addresses)) if self.addresses else size
 
     @property
     def has_answers(self) -> bool:
@@ -135,6 +136,10 @@ class Encoder:
             > limit
         ):
             return Response("NOERROR", _encode_header_and_question(query, _TRUNCATED, 0, 0), (), opt_record)
+        if len(records) == 1:  # A ClusterIP needs no rotation, so its response is kept in one piece.
+            fields = _RECORD.pack(_POINTER | _HEADER_BYTES, record_type, 1, records[0].ttl, length)
+            answer = fields + socket.inet_pton(family, records[0].value)
+            return Response("NOERROR", _encode_header_and_question(query, 0, 1, 0) + answer + opt_record)
         encoded_records = [
             _RECORD.pack(_POINTER | _HEADER_BYTES, record_type, 1, record.ttl, length)
             + socket.inet_pton(family, record.value)

@@ -124,6 +124,8 @@ class Zone:
         if not labels:
             return self._lookup_apex(name, kind)
         match labels:
+            case [*prefix, service, namespace, "svc"]:
+                return self._lookup_service(name, kind, prefix, service, namespace)
             case ["dns-version"]:
                 if kind == "TXT":
                     return Answer(True, (Record(name, "TXT", f'"{SCHEMA_VERSION}"'),))
@@ -140,8 +142,6 @@ class Zone:
                 return NODATA if self._lister_sources.namespace_exists(namespace) else NXDOMAIN
             case [address, namespace, "pod"]:
                 return self._lookup_pod(name, kind, address, namespace)
-            case [*prefix, service, namespace, "svc"]:
-                return self._lookup_service(name, kind, prefix, service, namespace)
         return NXDOMAIN
 
     def _lookup_apex(self, name: str, record_type: str) -> Answer:

@@ -1,5 +1,6 @@
 """The directly encoded and the cached responses equal those that dnspython encodes."""
 
+import ipaddress
 import random
 
 import dns.flags
@@ -11,6 +12,7 @@ import pytest
 from control_plane.lib.clock import FakeClock
 from control_plane.services.cluster_dns import packets
 from control_plane.services.cluster_dns.query_transport import MalformedResponse, parse
+from control_plane.services.cluster_dns.zone import Record
 from tests.unit.control_plane.services.cluster_dns.responders import SPECS, Upstream, responder
 
 NAMES = [
@@ -136,3 +138,18 @@ async def test_external_name_chain_is_followed_to_an_address(monkeypatch, target
     server = responder(Upstream(("127.0.0.1",), FakeClock()))
     response = dns.message.from_wire(await server.respond(query, tcp=False))
     assert (response.rcode().name, [records.rdtype.name for records in response.answer]) == (rcode, answer)
+
+
+def test_response_with_one_address_equals_the_one_that_dnspython_encodes():
+    rng, encoder = random.Random(1), packets.Encoder(Record("local.", "SOA", "a. b. 1 1 1 1 1"))
+    for _ in range(100):
+        kind, size = rng.choice((("A", 4), ("AAAA", 16)))
+        name, address = f"s{rng.getrandbits(30)}.local.", str(ipaddress.ip_address(rng.randbytes(size)))
+        record = Record(name, kind, address)
+        query = dns.message.make_query(name, kind, use_edns=rng.choice((False, 0)))
+        expected = dns.message.make_response(query, recursion_available=True)
+        expected.flags |= dns.flags.AA
+        expected.answer.append(dns.rrset.from_text(name, record.ttl, "IN", kind, address))
+        response = encoder.encode_addresses(packets.parse(query.to_wire()), [record], packets.UDP_LIMIT)
+        assert response.build_packet(query.to_wire()) == expected.to_wire()
+        assert response.size_bytes == len(expected.to_wire()) - 2
