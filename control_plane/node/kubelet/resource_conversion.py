@@ -88,7 +88,7 @@ def effective_resources(pod: v1.Pod, resources: v1.ResourceRequirements) -> v1.R
 
 def _add_resources(total: dict[str, Fraction], amounts: Amounts) -> None:
     for name, amount in amounts.items():
-        total[name] = total.get(name, Fraction(0)) + amount
+        total[name] = total[name] + amount if name in total else amount
 
 
 def _max_resources(total: dict[str, Fraction], amounts: Amounts) -> None:
