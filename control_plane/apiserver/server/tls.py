@@ -10,7 +10,6 @@ Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go, RFC 8446.
 from __future__ import annotations
 
 import logging
-import operator
 import os
 import ssl
 
@@ -20,6 +19,7 @@ from control_plane.apiserver.server import deferred_verification, sni_certificat
 from control_plane.component_base.ciphers import openssl_ciphers
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.lib.tls import openssl as tls_openssl
+from control_plane.lib.tls import records as tls_records
 
 log = logging.getLogger(__name__)
 
@@ -27,8 +27,8 @@ VERSIONS = {"VersionTLS12": ssl.TLSVersion.TLSv1_2, "VersionTLS13": ssl.TLSVersi
 
 #: Sessions that clients can resume. Each holds a parsed client certificate.
 _SESSIONS = 512
-#: In the order of Go's servers. OpenSSL begins with the second, which takes longer for each byte.
-_TLS13_SUITES = b"TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
+#: ``control_plane.compat`` maps a released name to this one.
+_DirectSSLObject = tls_records.DirectSSLObject
 
 
 class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,13 +46,6 @@ class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
     def file_paths(self) -> tuple[str, ...]:
         pairs = [path for pair in self.named for path in (pair.certificate_file, pair.key_file)]
         return (self.certificate_file, self.key_file, *self.client_ca_files, *pairs)
-
-
-class _DirectSSLObject(ssl.SSLObject):
-    """An SSLObject that bypasses the Python wrappers for read and write."""
-
-    read = property(operator.attrgetter("_sslobj.read"))
-    write = property(operator.attrgetter("_sslobj.write"))
 
 
 def build_context(settings: TLSSettings) -> ssl.SSLContext:
@@ -83,9 +76,8 @@ def _context_for_certificate(settings: TLSSettings, certificate_file: str, key_f
         )
     context.minimum_version = VERSIONS[settings.min_version]
     context.set_ciphers(openssl_ciphers(settings.cipher_suites))
-    tls_openssl.set_tls13_suites(context, _TLS13_SUITES)
     tls_openssl.speed_up_handshakes(context)
-    context.sslobject_class = _DirectSSLObject
+    tls_records.speed_up_records(context)
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     # With OP_NO_TICKET, a TLS 1.3 ticket only names a session in this process's cache. A self-contained
     # ticket would lose the client's intermediates, and parsing its certificate costs what resumption saves.

@@ -14,6 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Store
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.tls import openssl as tls_openssl
+from control_plane.lib.tls import records as tls_records
 
 DEFAULT_PORT = 10250
 
@@ -95,6 +96,7 @@ def build_tls_context(settings: KubeletSettings) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     tls_openssl.speed_up_handshakes(context)
+    tls_records.speed_up_records(context)
     context.check_hostname = bool(settings.certificate_authority)
     if not settings.certificate_authority:
         context.verify_mode = ssl.CERT_NONE
