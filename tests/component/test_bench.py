@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -57,3 +58,31 @@ def test_benchmark_reports_result_for_every_row(tmp_path):
     rows = {line.split()[0] for line in run_benchmark_comparison("--list").stdout.splitlines()}
     results = json.loads((tmp_path / "results.json").read_text())["ours"]
     assert results.keys() == rows and all(results.values())
+
+
+def test_kwok_benchmark_rejects_a_size_that_the_density_test_cannot_divide():
+    command = [
+        sys.executable,
+        SCRIPT.with_name("kwok.py"),
+        "--density-test=.",
+        "--kwok-stages=.",
+        "--nodes=150",
+    ]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=900)
+    assert result.returncode == 2 and "--nodes takes multiples of 100" in result.stderr
+
+
+def test_kwok_benchmark_computes_p99_from_the_calls_during_the_test():
+    slos = runpy.run_path(str(SCRIPT.with_name("density") / "slos.py"))
+
+    def metrics(*counts):
+        return "\n".join(
+            "apiserver_request_sli_duration_seconds_bucket"
+            f'{{verb="{verb}",resource="pods",subresource="",scope="{scope}",le="{bound}"}} {count}'
+            for verb, scope in (("POST", "resource"), ("LIST", "cluster"), ("WATCH", "cluster"))
+            for bound, count in zip(("1", "2", "+Inf"), counts, strict=True)
+        )
+
+    calls = slos["calls_between"](metrics(900, 900, 900), metrics(998, 1000, 1000))
+    results = {str(call): (slos["p99"]([buckets]), call.limit) for call, buckets in calls.items()}
+    assert results == {"POST pods": (1.5, 1), "LIST pods": (1.5, 30)}

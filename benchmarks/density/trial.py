@@ -1,0 +1,165 @@
+"""One run of the density test: one side, with one number of nodes."""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import measure
+from comparison.side import Failure, cpu_seconds
+
+from density import clusterloader, processes, slos
+from density.observer import Observer
+
+_NODE_BATCH = 500
+_HOPELESS_CALL_SECONDS = 10
+
+
+@dataclass
+class Result:
+    """``misses`` names the missed SLOs. ``unfinished`` says why the run stopped without a verdict."""
+
+    figures: dict[str, float] = field(default_factory=dict)
+    calls: dict[str, int] = field(default_factory=dict)
+    misses: list[str] = field(default_factory=list)
+    unfinished: str = ""
+
+    @property
+    def holds(self) -> bool:
+        return not self.misses and not self.unfinished
+
+    @property
+    def verdict(self) -> str:
+        if self.misses:
+            return f"missed: {'; '.join(self.misses)}"
+        return f"unknown: {self.unfinished}" if self.unfinished else "met"
+
+
+class _Hopeless(Exception):
+    """The cluster is so overloaded that the rest of the test is skipped."""
+
+
+def run(setup: processes.Setup, options: argparse.Namespace, directory: Path, deadline: float) -> Result:
+    """Runs the test on a new cluster, and stops at ``deadline`` on the monotonic clock."""
+    result = Result()
+    if setup.side == "peer":
+        result.figures["Client rate limit (requests/s)"] = setup.client_qps
+    try:
+        with (
+            processes.running(setup, options, directory) as cluster,
+            Observer(cluster.server).running() as seen,
+        ):
+            trial = _Trial(cluster, seen, result, deadline)
+            trial.register_nodes(setup.nodes)
+            if options.profile and setup.side == "ours":
+                cluster.profile()
+            trial.run_test(setup.nodes, options)
+    except _Hopeless as error:
+        result.misses.append(str(error))
+    except (Failure, OSError, http.client.HTTPException) as error:
+        result.unfinished = str(error)
+    return result
+
+
+@dataclass
+class _Trial:
+    cluster: processes.Processes
+    observer: Observer
+    result: Result
+    deadline: float
+
+    def register_nodes(self, nodes: int) -> None:
+        began = time.monotonic()
+        for first in range(0, nodes, _NODE_BATCH):
+            self._wait_for_nodes(first - _NODE_BATCH)
+            processes.create_nodes(self.cluster.server, range(first, min(nodes, first + _NODE_BATCH)))
+        self._wait_for_nodes(nodes)
+        self.result.figures["Until the nodes are Ready (s)"] = time.monotonic() - began
+
+    def run_test(self, nodes: int, options: argparse.Namespace) -> None:
+        cluster, figures, pods = self.cluster, self.result.figures, nodes * options.pods_per_node
+        command = clusterloader.prepare(options, nodes, cluster.server.kubeconfig("load"), cluster.directory)
+        metrics = self._read_metrics()
+        cpu = {name: cpu_seconds(pid) for name, pid in cluster.pids.items()}
+        self.observer.latencies.clear()
+        loader = cluster.start("clusterloader", [*processes.LOAD_TOOL_PREFIX, *command])
+
+        def wait(condition: Callable[[], bool], description: str) -> float:
+            self._wait(lambda: loader.poll() is not None or condition(), description)
+            return time.monotonic()
+
+        began = wait(lambda: clusterloader.SATURATION_STARTED in cluster.log("clusterloader"), "the test")
+        saturated = wait(lambda: self._count_ready_pods() >= pods, "the saturation pods")
+        if loader.poll() is None:
+            figures["Pods per second (more is better)"] = pods / (saturated - began)
+        memory = {name: measure.memory_mib(cluster.pids[name]) for name in processes.COMPONENTS}
+        figures["Duration of the test (s)"] = wait(lambda: False, "the end of the test") - began
+        cpu = {name: cpu_seconds(pid) - cpu[name] for name, pid in cluster.pids.items()}
+        self._record_calls(slos.calls_between(metrics, self._read_metrics()))
+        self._record_startup()
+        for title, values in (("CPU of {} (s)", cpu), ("RSS of {} (MiB)", memory)):
+            figures |= {title.format(name): value for name, value in sorted(values.items())}
+            figures[title.format("the control plane")] = sum(values[name] for name in processes.COMPONENTS)
+        if loader.returncode and not self.result.misses:
+            raise Failure(f"ClusterLoader2 failed:\n{cluster.log('clusterloader')[-2000:]}")
+
+    def _record_calls(self, calls: dict[slos.Call, slos.Buckets]) -> None:
+        self.result.calls = {f"{call} ({call.scope})": buckets[math.inf] for call, buckets in calls.items()}
+        self.result.figures["API calls"] = sum(self.result.calls.values())
+        # A client drops Events when its queue is full, which saves work.
+        self.result.figures["Events created"] = self.result.calls.get("POST events (resource)", 0)
+        self.result.figures["p99 of all API calls (s)"] = slos.p99(calls.values())
+        for title, limit in (("single-object call", slos.CALL_SECONDS), ("list", slos.LIST_SECONDS)):
+            kinds = [(slos.p99([buckets]), call) for call, buckets in calls.items() if call.limit == limit]
+            if kinds:
+                seconds, call = max(kinds)
+                subject = f"{calls[call][math.inf]} calls of {call}"
+                self._record_p99(f"the slowest kind of {title}", seconds, limit, subject)
+        seconds = measure.percentile(self.observer.latencies, 0.99)
+        self._record_p99("a write, timed by the client", seconds, slos.CALL_SECONDS)
+
+    def _record_startup(self) -> None:
+        for title, identifier, limit in (
+            ("pod startup", "PodStartupLatency", slos.STARTUP_SECONDS),
+            ("pod startup during saturation", "SaturationPodStartupLatency", math.inf),
+        ):
+            seconds = clusterloader.startup_p99(self.cluster.directory, identifier)
+            if seconds is None:
+                raise Failure(f"ClusterLoader2 wrote no report:\n{self.cluster.log('clusterloader')[-2000:]}")
+            self._record_p99(title, seconds, limit)
+
+    def _record_p99(self, title: str, seconds: float, limit: float, subject: str = "") -> None:
+        self.result.figures[f"p99 of {title} (s)"] = seconds
+        if seconds > limit:
+            self.result.misses.append(f"a p99 of {seconds:.2f} s for {subject or title}")
+
+    def _read_metrics(self) -> str:
+        response = self.cluster.server.admin.get("/metrics")
+        if response.status != 200:
+            raise Failure(f"/metrics returned {response.status}.")
+        return response.body.decode()
+
+    def _count_ready_pods(self) -> int:
+        items = self.cluster.server.admin.get(clusterloader.SATURATION_DEPLOYMENTS).json.get("items")
+        return sum(item["status"].get("readyReplicas", 0) for item in items or ())
+
+    def _wait_for_nodes(self, count: int) -> None:
+        self._wait(lambda: len(self.observer.ready) >= count, f"{count} Ready nodes")
+
+    def _wait(self, condition: Callable[[], bool], description: str) -> None:
+        while True:
+            self.cluster.check()
+            if self.observer.lost:
+                raise _Hopeless(f"nodes became NotReady while waiting for {description}")
+            if max(self.observer.latencies, default=0) > _HOPELESS_CALL_SECONDS:
+                raise _Hopeless(f"a write failed or took over {_HOPELESS_CALL_SECONDS} s")
+            if condition():
+                return
+            if time.monotonic() > self.deadline:
+                raise Failure(f"time ran out while waiting for {description}")
+            time.sleep(0.25)
