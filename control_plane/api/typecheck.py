@@ -21,6 +21,10 @@ _TIME_LAYOUT: Final = (
     ("Z07:00", r"Z|[+-]\d\d:\d\d"),
 )
 _MICRO_TIME_LAYOUT: Final = (*_TIME_LAYOUT[:-2], ("05", r"\d\d"), (".000000", r"\.\d{6}"), _TIME_LAYOUT[-1])
+#: The form in which clients send times. Only the date can still be out of range.
+_UTC_SECOND: Final = r"\d{4}-\d\d-\d\dT(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d"
+_CANONICAL_TIME: Final = re.compile(_UTC_SECOND + "Z", re.ASCII)
+_CANONICAL_MICRO_TIME: Final = re.compile(_UTC_SECOND + r"\.\d{6}Z", re.ASCII)
 _TIME_FIELD_RANGES: Final = (
     ("month", 5, 1, 12),
     ("hour", 11, 0, 23),
@@ -29,8 +33,6 @@ _TIME_FIELD_RANGES: Final = (
 )
 #: Characters of a path in a warning. Each path below a long key repeats that key.
 MAX_PATH_LENGTH: Final = 4096
-_CANONICAL_TIME_LENGTH: Final = len("2006-01-02T15:04:05Z")
-_CANONICAL_MICRO_TIME_LENGTH: Final = len("2006-01-02T15:04:05.000000Z")
 _ZERO_VALUES: Final[dict[str, Any]] = {
     "string": "", "int32": 0, "int64": 0, "double": 0, "bool": False, "bytes": "", "quantity": "0",
     "int_or_string": 0,
@@ -115,18 +117,27 @@ def _parse_time_cached(value: str, layout: Sequence[tuple[str, str]]) -> datetim
         raise ValueError(f'parsing time "{value}": day out of range') from error
 
 
+def _is_canonical_time(value: Any, pattern: re.Pattern[str]) -> bool:
+    """Recognizes valid times without the cache, which the new time in each Lease renewal would miss."""
+    if not isinstance(value, str) or pattern.fullmatch(value) is None:
+        return False
+    try:
+        datetime.fromisoformat(value)
+    except ValueError:
+        return False
+    return True
+
+
 def _normalize_time(value: Any) -> str:
-    timestamp = _parse_time_value(value, _TIME_LAYOUT)
-    if len(value) == _CANONICAL_TIME_LENGTH:
+    if _is_canonical_time(value, _CANONICAL_TIME):
         return str(value)
-    return meta.format_time(timestamp)
+    return meta.format_time(_parse_time_value(value, _TIME_LAYOUT))
 
 
 def _normalize_micro_time(value: Any) -> str:
-    timestamp = _parse_time_value(value, _MICRO_TIME_LAYOUT)
-    if len(value) == _CANONICAL_MICRO_TIME_LENGTH and value[-1] == "Z":
+    if _is_canonical_time(value, _CANONICAL_MICRO_TIME):
         return str(value)
-    return meta.format_micro_time(timestamp)
+    return meta.format_micro_time(_parse_time_value(value, _MICRO_TIME_LAYOUT))
 
 
 class DuplicateAwareDict(dict[str, Any]):
