@@ -211,7 +211,9 @@ def spread_eligible_nodes(view: View, info: PodInfo, item: Spread) -> Mask | Non
 
 def spread_pod_counter(view: View, info: PodInfo, item: Spread) -> Counter:
     return view.table.pod_counter(
-        f"spread {item.key}", namespace_selector_predicate(info.namespace, item.selector)
+        f"spread {item.key}",
+        namespace_selector_predicate(info.namespace, item.selector),
+        namespace=info.namespace,
     )
 
 

@@ -44,13 +44,15 @@ class Domains(msgspec.Struct, eq=False):
 class Counter(msgspec.Struct, eq=False):
     """The number of pods on each node that satisfy ``matches``. The table keeps it current.
 
-    ``by_namespace`` means that the predicate also depends on namespace labels.
+    ``by_namespace`` means that the predicate also depends on namespace labels. If ``namespace`` is set, it
+    matches no pods of other namespaces.
     """
 
     matches: Callable[[PodInfo], bool]
     counts: Any
     by_namespace: bool = False
     domains: Domains = msgspec.field(default_factory=lambda: Domains())
+    namespace: str = ""
 
 
 class TermCounter(msgspec.Struct, eq=False):
@@ -91,6 +93,7 @@ class NodeTable:
         self.image_sizes: dict[str, dict[int, int]] = {}
         self.pods_by_row: list[dict[str, PodInfo]] = [{} for _ in range(_INITIAL_ROWS)]
         self._pod_locations: dict[str, tuple[int, PodInfo]] = {}
+        self._pod_locations_by_namespace: dict[str, dict[str, tuple[int, PodInfo]]] = {}
         #: How many pods there are of each priority.
         self.pod_counts_by_priority: dict[int, int] = {}
         #: Pods whose node is not known, indexed by node name and by pod UID.
@@ -313,7 +316,8 @@ class NodeTable:
             self._orphan_pods_by_node.setdefault(node_name, {})[info.uid] = info
             self._orphan_node_by_pod_uid[info.uid] = node_name
             return False
-        self._pod_locations[info.uid] = (row, info)
+        location = self._pod_locations[info.uid] = (row, info)
+        self._pod_locations_by_namespace.setdefault(info.namespace, {})[info.uid] = location
         self.pod_counts_by_priority[info.priority] = self.pod_counts_by_priority.get(info.priority, 0) + 1
         self.pods_by_row[row][info.uid] = info
         self._account_pod(row, info, 1)
@@ -329,6 +333,9 @@ class NodeTable:
                     del self._orphan_pods_by_node[node]
             return
         row, info = location
+        del self._pod_locations_by_namespace[info.namespace][uid]
+        if not self._pod_locations_by_namespace[info.namespace]:
+            del self._pod_locations_by_namespace[info.namespace]
         self.pod_counts_by_priority[info.priority] -= 1
         if not self.pod_counts_by_priority[info.priority]:
             del self.pod_counts_by_priority[info.priority]
@@ -353,8 +360,9 @@ class NodeTable:
             ports[port] = ports.get(port, 0) + sign
             if ports[port] <= 0:
                 del ports[port]
+        namespaces = (info.namespace, "")
         for counter in self.pod_counters.values():
-            if counter.matches(info):
+            if counter.namespace in namespaces and counter.matches(info):
                 self._add_to_counter(counter, row, sign)
         for terms, pod_terms in (
             (self.anti_affinity_terms, info.anti_affinity),
@@ -398,7 +406,7 @@ class NodeTable:
         return totals
 
     def pod_counter(
-        self, key: str, matches: Callable[[PodInfo], bool], by_namespace: bool = False
+        self, key: str, matches: Callable[[PodInfo], bool], by_namespace: bool = False, *, namespace: str = ""
     ) -> Counter:
         """Returns the counter for a pod predicate, computed once and then kept current."""
         counter = self.pod_counters.get(key)
@@ -406,10 +414,11 @@ class NodeTable:
             if len(self.pod_counters) >= 500:
                 self.pod_counters.pop(next(iter(self.pod_counters)))
             counts = self._zero_column()
-            for row, info in self._pod_locations.values():
+            pods = self._pod_locations_by_namespace.get(namespace, {}) if namespace else self._pod_locations
+            for row, info in pods.values():
                 if matches(info):
                     counts[row] += 1
-            counter = self.pod_counters[key] = Counter(matches, counts, by_namespace)
+            counter = self.pod_counters[key] = Counter(matches, counts, by_namespace, namespace=namespace)
         return counter
 
     def drop_namespace_counters(self) -> None:

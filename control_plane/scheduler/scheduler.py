@@ -266,8 +266,10 @@ class Scheduler:
         if existing_info is None or self.table.node_of_pod(uid) != node:
             self.table.add_pod(parse(pod), node)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED, event="AssignedPodAdd")
-        elif was_assumed and existing_info.labels == labels_of(pod) and not is_deleting(pod):
+        elif was_assumed and existing_info.labels.items() <= labels_of(pod).items() and not is_deleting(pod):
             existing_info.update_pod_object(pod)
+            if existing_info.labels != labels_of(pod):  # A binding adds the node's zone and region.
+                self.table.add_pod(msgspec.structs.replace(existing_info, labels=labels_of(pod)), node)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED, event="AssignedPodAdd")
         elif not _is_equivalent_for_scheduling(existing_info.pod, pod):
             self.table.add_pod(parse(pod), node)

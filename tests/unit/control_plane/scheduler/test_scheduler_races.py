@@ -160,3 +160,27 @@ async def test_the_pod_group_condition_has_the_observed_generation():
         add_gang_member(cluster, "a")
         await cluster.scheduled_node("a")
         assert pod_group_condition(cluster)["observedGeneration"] == 3
+
+
+class ZonedCluster(Cluster):
+    """Labels a pod with its zone when it is bound, like the PodTopologyLabels admission plugin."""
+
+    def bind_to_node(self, pod, node):
+        labels = {**pod["metadata"]["labels"], "topology.kubernetes.io/zone": "a"}
+        return super().bind_to_node({**pod, "metadata": {**pod["metadata"], "labels": labels}}, node)
+
+
+async def test_topology_labels_of_a_binding_retry_only_the_pods_that_they_can_help():
+    cluster = ZonedCluster()
+    cluster.node("n1", labels={"rack": "1"})
+    term = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"topology.kubernetes.io/zone": "a"}}}
+    affinity = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
+    async with running_scheduler(cluster):
+        cluster.pod("large", cpu="100")
+        cluster.pod("follower", cpu="1", affinity=affinity)
+        assert await cluster.scheduled_node("follower") != "n1"
+        cluster.pod("small", cpu="1")
+        assert await cluster.scheduled_node("small") == "n1"
+        await cluster.clock.advance(15)
+        assert await cluster.scheduled_node("follower") == "n1"
+    assert [reason for name, reason, _ in cluster.events if name == "large"] == ["FailedScheduling"]
