@@ -60,7 +60,10 @@ class PodEvents:
         if is_deleting(new):  # The replacement does not have to wait for the pod to terminate.
             self._on_delete(new)
         elif key is not None:
-            status_only = old_key == key and labels_of(old) == labels_of(new) and not is_pod_terminated(new)
+            # A binding adds the node's zone and region to the labels.
+            is_binding = (old.get("spec") or {}).get("nodeName") != (new.get("spec") or {}).get("nodeName")
+            is_relabeled = not is_binding and labels_of(old) != labels_of(new)
+            status_only = old_key == key and not is_relabeled and not is_pod_terminated(new)
             (self._on_status_changed if status_only else self._enqueue_owner)(key)
         elif labels_of(old) != labels_of(new) or controller_of(old) != controller_of(new):
             self._on_orphan(new)

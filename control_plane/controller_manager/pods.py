@@ -29,6 +29,9 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.rest import Client
 
 OWNER_INDEX = "controllerUID"
+#: Pod creations or deletions in flight for one owner. Our clients have no rate limit, and more would only
+#: wait in the API server, each on its own connection and ahead of other clients' requests.
+MAX_CONCURRENT_REQUESTS = 16
 
 
 def index_by_controller(pod: Mapping[str, Any]) -> Iterable[str]:
@@ -160,6 +163,19 @@ def is_namespace_terminating(error: StatusError) -> bool:
     return any(cause.get("reason") == "NamespaceTerminating" for cause in causes)
 
 
+async def run_batch(indexes: range, action: Callable[[int], Awaitable[object]]) -> None:
+    """Runs ``action`` for every index, ``MAX_CONCURRENT_REQUESTS`` at a time, and raises the first error."""
+    slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+
+    async def run_action(index: int) -> None:
+        async with slots:
+            await action(index)
+
+    for result in await asyncio.gather(*map(run_action, indexes), return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
 async def slow_start_batch(
     count: int, action: Callable[[int], Awaitable[object]], first_batch: int = 1
 ) -> None:
@@ -170,12 +186,6 @@ async def slow_start_batch(
     """
     completed_count, size = 0, min(count, first_batch)
     while size > 0:
-        results = await asyncio.gather(
-            *(action(index) for index in range(completed_count, completed_count + size)),
-            return_exceptions=True,
-        )
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+        await run_batch(range(completed_count, completed_count + size), action)
         completed_count += size
         size = min(2 * size, count - completed_count)

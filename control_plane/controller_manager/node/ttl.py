@@ -51,12 +51,9 @@ class TtlController:
         )
 
     def _on_node_count_changed(self, name: str) -> None:
-        step = ttl_step_for_cluster_size(len(self._node_informer.lister), self._ttl_step)
-        if step != self._ttl_step:
-            self._ttl_step = step
-            for node in self._node_informer.lister.list():
-                self._controller.enqueue(name_of(node))
-        elif name:
+        # The other nodes get a new TTL with their next status update, which spreads the writes.
+        self._ttl_step = ttl_step_for_cluster_size(len(self._node_informer.lister), self._ttl_step)
+        if name:
             self._controller.enqueue(name)
 
     async def run(self) -> None:

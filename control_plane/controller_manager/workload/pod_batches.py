@@ -13,7 +13,12 @@ from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import ObjectKey, key_of, uid_of
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.expectations import Expectations
-from control_plane.controller_manager.pods import PodControl, is_namespace_terminating, slow_start_batch
+from control_plane.controller_manager.pods import (
+    PodControl,
+    is_namespace_terminating,
+    run_batch,
+    slow_start_batch,
+)
 
 
 class PodBatches:
@@ -47,12 +52,10 @@ class PodBatches:
         try:
             await self._create_pods(owner, create, on_created)
         finally:
-            results = await asyncio.gather(
-                *(self._delete_pod(owner, pod) for pod in delete), return_exceptions=True
-            )
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+            deletions = run_batch(range(len(delete)), lambda index: self._delete_pod(owner, delete[index]))
+            (error,) = await asyncio.gather(deletions, return_exceptions=True)
+        if error is not None:
+            raise error
 
     async def _create_pods(
         self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod], on_created: Callable[[v1.Pod], None]

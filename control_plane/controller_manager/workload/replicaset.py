@@ -52,6 +52,9 @@ log = logging.getLogger(__name__)
 MAX_PODS_PER_SYNC = 500
 #: Seconds for which the status changes of starting pods are collected into one status update.
 STATUS_BATCH_PERIOD = 0.1
+#: Each update reads all pods of the set, so the period grows with the number of starting pods, up to this.
+MAX_STATUS_BATCH_PERIOD = 1.0
+_BATCH_SECONDS_PER_STARTING_POD = 0.002
 
 
 class ReplicaSetController:
@@ -83,7 +86,7 @@ class ReplicaSetController:
         self._replica_set_informer.add_index(OWNER_INDEX, index_by_controller)
         self._replica_set_informer.add_handler(
             on_add=self._enqueue,
-            on_update=lambda _, new: self._enqueue(new),
+            on_update=self._on_replica_set_updated,
             on_delete=self._on_replica_set_deleted,
         )
         PodEvents(
@@ -101,6 +104,13 @@ class ReplicaSetController:
     def _enqueue(self, obj: v1.ReplicaSet) -> None:
         self._controller.enqueue(key_of(obj))
 
+    def _on_replica_set_updated(self, old: v1.ReplicaSet, new: v1.ReplicaSet) -> None:
+        if old["spec"] == new["spec"] and old.get("status") != new.get("status"):
+            # While pods are starting, each status update would otherwise cause the next one at once.
+            self._on_pod_status_change(key_of(new))
+        else:
+            self._enqueue(new)
+
     def _on_pod_status_change(self, key: ObjectKey) -> None:
         """Enqueues the owner after a pod status change.
 
@@ -109,7 +119,8 @@ class ReplicaSetController:
         """
         status = (self._replica_set_informer.lister.get_by_key(key) or {}).get("status") or {}
         starting_count = (status.get("replicas") or 0) - (status.get("readyReplicas") or 0)
-        self._controller.queue.add_after(key, STATUS_BATCH_PERIOD if starting_count > 1 else 0)
+        period = min(starting_count * _BATCH_SECONDS_PER_STARTING_POD, MAX_STATUS_BATCH_PERIOD)
+        self._controller.queue.add_after(key, max(period, STATUS_BATCH_PERIOD) if starting_count > 1 else 0)
 
     def _on_replica_set_deleted(self, obj: v1.ReplicaSet) -> None:
         self._expectations.forget(key_of(obj))

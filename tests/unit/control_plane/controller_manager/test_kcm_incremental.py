@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 
 from control_plane.api.resources import ENDPOINT_SLICES, ENDPOINTS, NODES, PODS, REPLICA_SETS, SERVICES
+from control_plane.controller_manager.node import ttl
 from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.endpoint_slices import EndpointSliceController
 from control_plane.controller_manager.service.endpoints import EndpointsController
@@ -101,3 +103,64 @@ async def test_pods_that_become_ready_together_cause_one_replica_set_status_upda
         assert requests.count("status replicasets") == 2
         await world.change(PODS, last, {"status": pod(0)["status"]})
         assert world.find(REPLICA_SETS, "web")["status"]["readyReplicas"] == 5
+
+
+def world_with_replica_set(replicas):
+    world, labels = World(), {"app": "web"}
+    template = {"metadata": {"labels": labels}, "spec": {}}
+    spec = {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}
+    world.store(REPLICA_SETS, {"metadata": {"name": "web", "namespace": "ns"}, "spec": spec})
+    return world
+
+
+def replica_set_controller(context):
+    return replicaset.ReplicaSetController(context, REPLICA_SETS, "rs")
+
+
+async def test_bindings_and_status_updates_do_not_interrupt_replica_set_status_batching():
+    world = world_with_replica_set(5)
+    async with world.running(replica_set_controller):
+        await world.clock.advance(0)
+        first, second, *_ = world.names(PODS)
+        await world.change(PODS, first, {"status": pod(0)["status"]})
+        zone = {"labels": {"topology.kubernetes.io/zone": "a"}}
+        await world.change(PODS, second, {"metadata": zone, "spec": {"nodeName": "n1"}})
+        await world.change(REPLICA_SETS, "web", {"status": {"fullyLabeledReplicas": 4}})
+        assert "readyReplicas" not in world.find(REPLICA_SETS, "web")["status"]
+        await world.clock.advance(replicaset.STATUS_BATCH_PERIOD)
+        assert world.find(REPLICA_SETS, "web")["status"]["readyReplicas"] == 1
+
+
+@pytest.mark.parametrize("verb", ["create", "delete"])
+async def test_replica_set_limits_its_concurrent_pod_requests(verb, monkeypatch):
+    world, started = world_with_replica_set(100), Counter()
+    send = getattr(world, verb)
+
+    async def send_slowly(resource, *arguments, **options):
+        if resource == PODS:
+            started[world.clock.monotonic()] += 1
+            await world.clock.sleep(1)
+        return await send(resource, *arguments, **options)
+
+    monkeypatch.setattr(world, verb, send_slowly)
+    async with world.running(replica_set_controller):
+        for replicas in (100, 0):
+            await world.change(REPLICA_SETS, "web", {"spec": {"replicas": replicas}})
+            for _ in range(15):
+                await world.clock.advance(1)
+    assert (started.total(), max(started.values())) == (100, 16)
+
+
+async def test_growing_cluster_changes_a_nodes_ttl_with_its_next_update():
+    world = World()
+    for number in range(100):
+        world.store(NODES, {"metadata": {"name": f"n{number}"}})
+    async with world.running(ttl.TtlController):
+        for name in ("new", "n0"):
+            for _ in range(10):
+                await world.clock.settle()
+            world.store(NODES, {"metadata": {"name": name, "annotations": {ttl.ANNOTATION: "0"}}})
+        for _ in range(10):
+            await world.clock.settle()
+    seconds = Counter(node["metadata"]["annotations"][ttl.ANNOTATION] for node in world.all(NODES))
+    assert seconds == {"0": 99, "15": 2}
