@@ -151,7 +151,50 @@ def create(
     command.run(
         create_command(cluster, spec, port, image, owner, nofile=nofile, nproc=nproc), machine=spec.name
     )
-    copy_files(cluster, spec.name, files)
+    if files:
+        copy_files(cluster, spec.name, files)
+
+
+def write_initial_files(cluster: str, files: Mapping[str, Mapping[str, tuple[int, bytes]]]) -> None:
+    """Write each machine's files (path: mode, content) into containers that have never run.
+
+    This takes two podman calls in all, while `podman cp` costs more than creating and starting a container.
+
+    Raises: interface.ProvisionError.
+    """
+    if not files:
+        return
+    names = [container_name(cluster, machine) for machine in files]
+    try:
+        roots = command.run([*PODMAN, "mount", *names]).splitlines()
+        for machine, root in zip(files, roots, strict=True):
+            for path, (mode, content) in files[machine].items():
+                try:
+                    _write_below(Path(root), path, mode, content)
+                except OSError as error:
+                    raise interface.ProvisionError(
+                        f"cannot write {path}: {error}", machine=machine
+                    ) from error
+    finally:
+        command.succeeds([*PODMAN, "unmount", *names])
+
+
+def _write_below(root: Path, path: str, mode: int, content: bytes) -> None:
+    """Write a file without following the image's symbolic links, which would lead to the host's files."""
+    *parents, name = path.lstrip("/").split("/")
+    directory = root
+    for parent in parents:
+        directory /= parent
+        if directory.is_symlink():
+            raise NotADirectoryError(f"{parent} is a symbolic link")
+        if not directory.exists():
+            directory.mkdir()
+            directory.chmod(0o755)
+    file = directory / name
+    file.unlink(missing_ok=True)
+    file.touch(mode=0o600)
+    file.write_bytes(content)
+    file.chmod(mode)
 
 
 def copy_files(cluster: str, machine: str, files: Mapping[str, tuple[int, bytes]]) -> None:

@@ -65,8 +65,10 @@ class LocalProvider:
         }
         public_keys = {addresses[name]: pair.public for name, pair in host_keys.items()}
         (self.machines_dir / "known_hosts").write_text(keys.render_known_hosts(public_keys))
+        initial_files: dict[str, dict[str, tuple[int, bytes]]] = {}
+        stopped_names: list[str] = []
 
-        def ensure_machine(spec: interface.MachineSpec) -> None:
+        def prepare_machine(spec: interface.MachineSpec) -> None:
             port = self.network.machine_port(spec.name, addresses[spec.name])
             container = existing_containers.get(spec.name)
             if container and container.address != port.address:
@@ -92,12 +94,18 @@ class LocalProvider:
                 podman_containers.copy_files(self.cluster_name, spec.name, files)
             else:
                 owner = podman_containers.Owner(admin_key.public, str(self.machines_dir.parent))
-                podman_containers.create(self.cluster_name, spec, port, image_name, owner, files)
-            podman_containers.start(self.cluster_name, spec.name)
-            wait_for_ssh(spec.name, port.address)
-            progress(spec.name, "running")
+                podman_containers.create(self.cluster_name, spec, port, image_name, owner, {})
+                initial_files[spec.name] = files
+            stopped_names.append(spec.name)
 
-        run_in_parallel(ensure_machine, specs)
+        def start_machine(name: str) -> None:
+            podman_containers.start(self.cluster_name, name)
+            wait_for_ssh(name, addresses[name])
+            progress(name, "running")
+
+        run_in_parallel(prepare_machine, specs)
+        podman_containers.write_initial_files(self.cluster_name, initial_files)
+        run_in_parallel(start_machine, stopped_names)
         return tuple(
             interface.Machine(
                 name=spec.name,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -136,6 +137,47 @@ def test_podman_container_in_created_state_is_started_not_removed(
     assert list(podman) == ["podman ps", "podman cp", "podman start"]
     assert b"systemd-binfmt.service" in podman["podman cp"]
     assert (b"authorized_keys" in podman["podman cp"]) == (started_at < 0)
+
+
+@pytest.fixture
+def mounted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """The containers that a fake podman has mounted. The roots of machines a and b are in `tmp_path`."""
+    names: set[str] = set()
+
+    def podman(arguments: list[str]) -> str:
+        verb, *containers = arguments[len(podman_containers.PODMAN) :]
+        {"mount": names.update, "unmount": names.difference_update}[verb](containers)
+        return "".join(f"{tmp_path / name[-1]}\n" for name in containers)
+
+    for machine in "ab":
+        (tmp_path / machine).mkdir()
+    monkeypatch.setattr(command, "run", podman)
+    monkeypatch.setattr(command, "succeeds", podman)
+    return names
+
+
+def test_new_machines_get_their_own_files_whatever_the_umask(tmp_path: Path, mounted: set[str]) -> None:
+    umask = os.umask(0o077)
+    try:
+        podman_containers.write_initial_files(
+            "c", {"b": {"/etc/f": (0o644, b"b")}, "a": {"/etc/f": (0o600, b"a")}}
+        )
+    finally:
+        os.umask(umask)
+    assert [(tmp_path / machine / "etc/f").read_text() for machine in "ab"] == ["a", "b"]
+    modes = {"a/etc": 0o755, "a/etc/f": 0o600, "b/etc/f": 0o644}
+    assert {path: (tmp_path / path).stat().st_mode & 0o777 for path in modes} == modes
+    assert not mounted
+
+
+def test_initial_files_do_not_follow_links_to_the_host(tmp_path: Path, mounted: set[str]) -> None:
+    _write(tmp_path / "host/f", "host")
+    (tmp_path / "a/f").symlink_to(tmp_path / "host/f")
+    (tmp_path / "a/etc").symlink_to(tmp_path / "host")
+    with pytest.raises(interface.ProvisionError, match="cannot write /etc/f: etc is a symbolic link"):
+        podman_containers.write_initial_files("c", {"a": dict.fromkeys(("/f", "/etc/f"), (0o644, b"new"))})
+    assert [(tmp_path / path).read_text() for path in ("a/f", "host/f")] == ["new", "host"]
+    assert not mounted
 
 
 @pytest.mark.parametrize(
