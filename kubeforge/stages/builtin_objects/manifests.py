@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -46,8 +47,9 @@ RESOURCES = {
 }
 
 
-def render(directory: Path, values: Mapping[str, Any]) -> list[Object]:
-    """Return the objects of every `*.yaml.j2` in `directory`, files in order of their names."""
+@functools.cache
+def _environment(directory: Path) -> jinja2.Environment:
+    """Return the environment, which keeps compiled templates. A run renders them several times."""
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(directory),
         undefined=jinja2.StrictUndefined,
@@ -55,9 +57,14 @@ def render(directory: Path, values: Mapping[str, Any]) -> list[Object]:
         trim_blocks=True,
     )
     environment.filters["b64"] = _base64
+    return environment
+
+
+def render(directory: Path, values: Mapping[str, Any]) -> list[Object]:
+    """Return the objects of every `*.yaml.j2` in `directory`, files in order of their names."""
     objects: list[Object] = []
     for path in sorted(directory.glob("*.yaml.j2")):
-        text = environment.get_template(path.name).render(values)
+        text = _environment(directory).get_template(path.name).render(values)
         labels = {ADDON_LABEL: _ADDONS[path.name]} if path.name in _ADDONS else {}
         documents = yaml.load_all(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
         objects += [_with_labels(document, labels) for document in documents if document]
