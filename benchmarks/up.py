@@ -1,11 +1,16 @@
 """Times of `kubeforge up` and `plan` on local machines, with the CPU time of the admin host.
 
-    python benchmarks/up.py --machines 6 50
+    python benchmarks/up.py --machines 6 50 [--source ../previous]
+    python benchmarks/up.py --machines 1 6 --peers /opt/upstream/bin [--source ../previous]
     python benchmarks/up.py [-i inventories/local.yml] [--again 3] [--down] [--keep]
 
 The rows are the first `up`, `up` and `plan` with nothing to change (medians of `--again` runs), and one
 kubelet setting on all workers. `--machines` generates clusters with one control-plane machine. With two
-sizes, the admin host's CPU time is also projected linearly to 1,000 machines.
+sizes, the admin host's CPU time is also projected linearly to 1,000 machines. `--source` measures another
+checkout as well, as a baseline. An untimed installation on one machine first fills each checkout's caches.
+
+`--peers` compares KubeForge with kubeadm instead: the time until a new cluster works, and each machine's idle
+memory and CPU. `installers/__init__.py` describes the method.
 
 With `-i`, the first run is measured only if the cluster does not exist; `--down` deletes it first, with all
 its data. It is deleted at the end if this script created it, unless `--keep` is given. The first run uses the
@@ -14,11 +19,11 @@ cache in `${XDG_CACHE_HOME:-~/.cache}/kubeforge`.
 
 from __future__ import annotations
 
+import argparse
+import contextlib
 import os
 import re
 import statistics
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -26,84 +31,116 @@ from pathlib import Path
 
 import measure
 import yaml
+from installers import checkouts
+
+from tests import egress
 
 _STAGE = re.compile(r"^\[ *[\d.]+s\] (\w+): done in ([\d.]+) s(?:, (.*))?$")
-
-
 _PROJECTED_MACHINES = 1000
+_PEER_PROGRAMS = (
+    *("kubeadm", "kubelet", "kube-proxy", "coredns"),
+    *("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
+)
+_SETTINGS = {"name": "bench-up", "provider": "local", "local": {"network": "10.79.0.0/24"}}
 
 
-def time_command(*arguments: str) -> dict[str, float]:
+def time_command(source: Path, *arguments: str) -> dict[str, float]:
     """Run a command, and return its seconds, its CPU seconds on the admin host, and each stage's seconds.
 
     Raises: SystemExit with the end of its output if it fails.
     """
     start_time, cpu = time.perf_counter(), sum(os.times()[2:4])
-    result = _run_kubeforge(*arguments)
+    output = checkouts.run_kubeforge(source, *arguments)
     metrics = {"seconds": time.perf_counter() - start_time, "cpu": sum(os.times()[2:4]) - cpu}
-    if result.returncode:
-        sys.exit(f"{arguments[0]} failed with {result.returncode}:\n{result.stdout[-2000:]}{result.stderr}")
-    stages = (_STAGE.match(line) for line in result.stdout.splitlines())
+    stages = (_STAGE.match(line) for line in output.splitlines())
     return metrics | {match[1]: float(match[2]) for match in stages if match}
 
 
 def generate_inventory(directory: Path, machines: int) -> Path:
     workers = {f"w{number}": {"ansible_host": f"10.79.0.{20 + number}"} for number in range(1, machines)}
-    settings = {"name": "bench-up", "provider": "local", "local": {"network": "10.79.0.0/24"}}
     groups = {
         "control_plane": {"hosts": {"cp1": {"ansible_host": "10.79.0.11"}}},
         "workers": {"hosts": workers},
     }
     path = directory / "inventory.yml"
-    path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": settings}, "children": groups}}))
+    path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": _SETTINGS}, "children": groups}}))
     return path
 
 
+@contextlib.contextmanager
+def temporary_cluster(machines: int) -> Iterator[Path]:
+    """Yield the inventory of a cluster that cannot reach other computers, and remove it at the end."""
+    with tempfile.TemporaryDirectory(prefix="bench-up-") as directory:
+        inventory = generate_inventory(Path(directory), machines)
+        egress.restrict_inventory(_SETTINGS)
+        try:
+            yield inventory
+        finally:
+            time_down_command(inventory)
+            egress.remove_egress_rules(_SETTINGS["name"])
+
+
 def measure_rows(
-    inventory: Path, repeats: int, *, is_generated: bool
+    source: Path, inventory: Path, repeats: int, *, changes_setting: bool
 ) -> Iterator[tuple[str, dict[str, float]]]:
-    """Yield each row's figures. A user's inventory is not edited, so it has no row for the setting."""
+    """Yield each row's figures. `changes_setting` edits the inventory, so it is only for generated ones."""
     if not cluster_exists(inventory):
-        yield "first up", time_command("up", "-i", str(inventory))
+        yield "first up", time_command(source, "up", "-i", str(inventory))
     for command in ("up", "plan") if repeats else ():
-        runs = [time_command(command, "-i", str(inventory)) for _ in range(repeats)]
+        runs = [time_command(source, command, "-i", str(inventory)) for _ in range(repeats)]
         yield f"unchanged {command}", {name: statistics.median(run[name] for run in runs) for name in runs[0]}
-    if is_generated:
+    if changes_setting:
         content = yaml.safe_load(inventory.read_text())
         content["all"]["children"]["workers"]["vars"] = {"kubelet": {"max_pods": 100}}
         inventory.write_text(yaml.safe_dump(content))
-        yield "kubelet setting", time_command("up", "-i", str(inventory))
+        yield "kubelet setting", time_command(source, "up", "-i", str(inventory))
 
 
-def measure_cluster_sizes(sizes: list[int], repeats: int, report: measure.Report) -> None:
-    cpu: dict[str, list[float]] = {}
+def measure_cluster_sizes(
+    sources: dict[str, Path], sizes: list[int], repeats: int, report: measure.Report
+) -> None:
+    cpu: dict[str, dict[int, float]] = {}
     for size in sizes:
-        with tempfile.TemporaryDirectory(prefix="bench-up-") as directory:
-            inventory = generate_inventory(Path(directory), size)
-            try:
-                for row, metrics in measure_rows(inventory, repeats, is_generated=True):
-                    report.add(f"{row}, {size} machines", **metrics)
-                    cpu.setdefault(row, []).append(metrics["cpu"])
-            finally:
-                time_down_command(inventory)
-    for row, values in cpu.items() if len(set(sizes)) > 1 else ():
-        slope, intercept = statistics.linear_regression(sizes, values)
-        report.add(f"{row}, projected to {_PROJECTED_MACHINES}", cpu=intercept + slope * _PROJECTED_MACHINES)
+        ours: dict[str, dict[str, float]] = {}
+        for side, source in sources.items():
+            with temporary_cluster(size) as inventory:
+                for row, metrics in measure_rows(source, inventory, repeats, changes_setting=size > 1):
+                    name = f"{row}, {size} machines"
+                    if side == checkouts.OURS:
+                        report.add(name, **metrics)
+                        ours[row] = metrics
+                        cpu.setdefault(row, {})[size] = metrics["cpu"]
+                    else:
+                        report.add(f"{name}, {side}", **metrics)
+                        ratios = {key: ours[row][key] / metrics[key] for key in ("seconds", "cpu")}
+                        report.add(f"{name}, ratio", **ratios)
+    for row, by_size in cpu.items():
+        if len(by_size) > 1:
+            slope, intercept = statistics.linear_regression(list(by_size), list(by_size.values()))
+            report.add(
+                f"{row}, projected to {_PROJECTED_MACHINES}", cpu=intercept + slope * _PROJECTED_MACHINES
+            )
+
+
+def measure_generated_clusters(options: argparse.Namespace, report: measure.Report) -> None:
+    sources = {checkouts.OURS: measure.ROOT} | (
+        {"baseline": options.source.resolve()} if options.source else {}
+    )
+    for source in () if options.no_warm_up else sources.values():
+        with temporary_cluster(1) as inventory:
+            checkouts.run_kubeforge(source, "up", "-i", str(inventory))
+    if options.peers:
+        os.environ["UPSTREAM_BIN"] = str(options.peers.resolve())  # tests.releases reads it on import.
+        from installers import side_by_side
+
+        side_by_side.compare(sources, options, report)
+    else:
+        measure_cluster_sizes(sources, options.machines, options.again, report)
 
 
 def time_down_command(inventory: Path) -> float:
     """Remove the cluster; return the time."""
-    start_time = time.perf_counter()
-    result = _run_kubeforge("down", "-i", str(inventory), "--yes")
-    if result.returncode:
-        sys.exit(f"down failed with {result.returncode}: {result.stdout}{result.stderr}")
-    return time.perf_counter() - start_time
-
-
-def _run_kubeforge(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "kubeforge", *arguments], capture_output=True, text=True, cwd=measure.ROOT
-    )
+    return time_command(measure.ROOT, "down", "-i", str(inventory), "--yes")["seconds"]
 
 
 def cluster_exists(inventory: Path) -> bool:
@@ -123,18 +160,39 @@ def main() -> None:
     parser.add_argument("--again", type=int, default=3, help="runs on the cluster that is up")
     parser.add_argument("--down", action="store_true", help="remove the cluster first, with all its data")
     parser.add_argument("--keep", action="store_true", help="leave the cluster up at the end")
+    parser.add_argument("--source", type=Path, help="measure this checkout of KubeForge too, as a baseline")
+    parser.add_argument("--no-warm-up", action="store_true", help="the caches are already filled")
+    parser.add_argument(
+        "--peers", type=Path, help="a directory with kubeadm, upstream's binaries and coredns"
+    )
+    parser.add_argument(
+        "--settle", type=float, default=30.0, help="with --peers: seconds before a cluster is idle"
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=30.0, help="with --peers: seconds of idle CPU to count"
+    )
     options = parser.parse_args()
+    if (options.peers or options.source) and not options.machines:
+        parser.error("--peers and --source require --machines.")
+    if not all(1 <= size <= 200 for size in options.machines or ()):
+        parser.error("--machines takes sizes from 1 to 200.")
+    if not (options.settle >= 0 and options.seconds >= 1):
+        parser.error("--settle must be at least 0, and --seconds at least 1.")
+    required = [options.peers / name for name in _PEER_PROGRAMS if options.peers]
+    for path in required + ([options.source / "kubeforge"] if options.source else []):
+        if not path.exists():
+            parser.error(f"{path} does not exist.")
     options.inventory = options.inventory.resolve()
     report = measure.Report(options.out)
     if options.machines:
-        if not all(2 <= size <= 200 for size in options.machines):
-            parser.error("--machines takes sizes from 2 to 200.")
-        measure_cluster_sizes(options.machines, options.again, report)
+        measure_generated_clusters(options, report)
     else:
         if options.down:
             report.add("down", seconds=time_down_command(options.inventory))
         is_new = not cluster_exists(options.inventory)
-        for row, metrics in measure_rows(options.inventory, options.again, is_generated=False):
+        for row, metrics in measure_rows(
+            measure.ROOT, options.inventory, options.again, changes_setting=False
+        ):
             report.add(row, **metrics)
         if is_new and not options.keep:
             report.add("down", seconds=time_down_command(options.inventory))

@@ -32,7 +32,7 @@ ExecStart=
 ExecStart=/usr/bin/kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf \\
   --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS
 """
-_COREFILE = ".:53 {\n  health\n  ready\n  kubernetes cluster.local in-addr.arpa\n}\n"
+COREFILE = ".:53 {\n  health\n  ready\n  kubernetes cluster.local in-addr.arpa\n}\n"
 _API = "kubeadm.k8s.io/v1beta4"
 _ETCD = "/etc/ssl/etcd/ssl"
 
@@ -42,12 +42,17 @@ class Kubeadm:
 
     def __init__(self, servers, archives, *, kubespray, default=False):
         self.servers, self.kubespray, self.default = servers, kubespray, default
-        self._etcd_version = software.etcd_versions()[3, 7] if default else software.Versions().etcd
         self.nodes = [name for name in servers.addresses if name != "lb1"]
         self.endpoint = f"{servers.addresses.get('lb1', servers.addresses['cp1'])}:6443"
         self.pki = f"/etc/kubernetes/{'ssl' if kubespray else 'pki'}"
-        self._etcd = kubeadm_images.etcd_binary(archives, self._etcd_version)
+        self._etcd_version, self._etcd, libraries = self._find_etcd(archives)
+        self._images = kubeadm_images.build_image_archives(self._etcd, self._etcd_version, libraries)
         self._token, self._key = f"abcdef.{secrets.token_hex(8)}", secrets.token_hex(32)
+
+    def _find_etcd(self, archives):
+        """Returns etcd's version, its program, and the libraries that it needs by path."""
+        version = software.etcd_versions()[3, 7] if self.default else software.Versions().etcd
+        return version, kubeadm_images.etcd_binary(archives, version), {}
 
     def _exec_command(self, machine, script):
         return [
@@ -73,22 +78,21 @@ class Kubeadm:
 
     def install(self, cluster: Cluster):
         """Creates the cluster, and gives `cluster` kubeadm's own admin.conf."""
-        for_all, for_control_plane = kubeadm_images.build_image_archives(self._etcd, self._etcd_version)
         if "lb1" in self.servers.addresses:
             self._set_up_load_balancer()
         for name in self.nodes:
-            self._prepare_machine(name, for_all + (for_control_plane if name.startswith("cp") else []))
-            self.write(name, "/etc/kubeadm.yaml", yaml.safe_dump_all(self._kubeadm_configuration(name)))
+            self.prepare_machine(name)
             verb = "init --upload-certs" if name == "cp1" else "join"
             self.shell(name, f"kubeadm {verb} --config /etc/kubeadm.yaml")
         cluster.kubeconfig.write_text(self.shell("cp1", "cat /etc/kubernetes/admin.conf"))
         cluster.kubectl(
-            "-n", "kube-system", "patch", "cm/coredns", "-p", json.dumps({"data": {"Corefile": _COREFILE}})
+            "-n", "kube-system", "patch", "cm/coredns", "-p", json.dumps({"data": {"Corefile": COREFILE}})
         )
         cluster.wait("nodes", "--all", condition="jsonpath={.spec.podCIDR}")
-        self._set_up_pod_network(
-            {node["metadata"]["name"]: node["spec"]["podCIDR"] for node in cluster.get("nodes")["items"]}
-        )
+        cidrs = {node["metadata"]["name"]: node["spec"]["podCIDR"] for node in cluster.get("nodes")["items"]}
+        for name, cidr in cidrs.items():
+            self.configure_cni(name, cidr)
+            self.add_pod_routes(name, cidrs)
         cluster.wait("pods", "--all", condition="condition=Ready", namespace="kube-system", seconds=180)
 
     def _set_up_load_balancer(self):
@@ -99,7 +103,9 @@ class Kubeadm:
         self.write("lb1", "/etc/haproxy/haproxy.cfg", text)
         self.shell("lb1", "systemctl restart haproxy")
 
-    def _prepare_machine(self, name, archives):
+    def prepare_machine(self, name):
+        """Installs the programs, images and configuration that `kubeadm init` or `join` needs."""
+        self.write(name, "/etc/kubeadm.yaml", yaml.safe_dump_all(self._kubeadm_configuration(name)))
         for program in ("kubeadm", "kubelet"):
             self.write(name, f"/usr/bin/{program}", (releases.UPSTREAM / program).read_bytes(), "755")
         self.write(name, "/etc/containerd/config.toml", _CONTAINERD)
@@ -113,7 +119,8 @@ class Kubeadm:
             name,
             "sysctl -w net.ipv4.ip_forward=1; systemctl enable kubelet; systemctl enable --now containerd",
         )
-        for archive in archives:
+        for_all, for_control_plane = self._images
+        for archive in for_all + (for_control_plane if name.startswith("cp") else []):
             self.write(name, "/tmp/image.tar", archive.read_bytes())
             self.shell(name, "ctr -n k8s.io images import /tmp/image.tar; rm /tmp/image.tar")
         if name.startswith("cp"):
@@ -247,17 +254,15 @@ class Kubeadm:
             },
         ]
 
-    def _set_up_pod_network(self, cidrs):
-        for name, cidr in cidrs.items():
-            bridge = {
-                "type": "bridge",
-                "isDefaultGateway": True,
-                "ipam": {"type": "host-local", "subnet": cidr},
-            }
-            network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}
-            self.write(name, "/etc/cni/net.d/10-pods.conflist", json.dumps(network))
-            for peer in cidrs.keys() - {name}:
-                self.shell(name, f"ip route add {cidrs[peer]} via {self.servers.addresses[peer]}")
+    def configure_cni(self, name, cidr):
+        bridge = {"type": "bridge", "isDefaultGateway": True, "ipam": {"type": "host-local", "subnet": cidr}}
+        network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}
+        self.write(name, "/etc/cni/net.d/10-pods.conflist", json.dumps(network))
+
+    def add_pod_routes(self, name, cidrs):
+        addresses = self.servers.addresses
+        if routes := [f"ip route add {cidrs[peer]} via {addresses[peer]}" for peer in cidrs if peer != name]:
+            self.shell(name, "; ".join(routes))
 
 
 def _extra_args(flags):

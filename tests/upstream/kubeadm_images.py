@@ -39,14 +39,13 @@ def _iptables_files():
     return files + [oci.File(path=f"usr/local/bin/{name}", link=executable) for name in names]
 
 
-def _build_image(name, tag, content):
+def _build_image(name, tag, content, libraries=None):
     def build(directory):
         files = [oci.File(path=f"usr/local/bin/{name}", data=content)]
         files += _iptables_files() if name == "kube-proxy" else []
         # Upstream's position-independent builds need the loader, but no library.
-        files += [
-            oci.File(path=path[1:], data=Path(path).read_bytes()) for path in glob.glob("/lib*/ld-linux*")
-        ]
+        needed = libraries or {path: Path(path).read_bytes() for path in glob.glob("/lib*/ld-linux*")}
+        files += [oci.File(path=path[1:], data=data) for path, data in needed.items()]
         config = {"Entrypoint": [f"/usr/local/bin/{name}"], "Env": ["PATH=/usr/local/bin"]}
         reference, layers = f"{REPOSITORY}/{name}:{tag}", [oci.build_layer(files)]
         oci.write_image(
@@ -59,7 +58,7 @@ def _build_image(name, tag, content):
     )
 
 
-def build_image_archives(etcd, etcd_version):
+def build_image_archives(etcd, etcd_version, etcd_libraries):
     """Returns the archives for all nodes, and those for the control plane."""
 
     def upstream(name, tag=None):
@@ -71,5 +70,5 @@ def build_image_archives(etcd, etcd_version):
     control_plane = map(upstream, ("kube-apiserver", "kube-controller-manager", "kube-scheduler"))
     return [*builtin, upstream("kube-proxy"), upstream("coredns", "test")], [
         *control_plane,
-        _build_image("etcd", f"{etcd_version}-0", etcd),
+        _build_image("etcd", f"{etcd_version}-0", etcd, etcd_libraries),
     ]

@@ -1,0 +1,48 @@
+"""Reads a whole local machine's CPU time and memory from the host, so that nothing runs on the machine."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from kubeforge.stages.provision.local import cgroups
+
+
+def _cgroup(container: str) -> Path:
+    version_1 = cgroups.ROOT / "cpuacct" / container
+    return version_1 if version_1.exists() else cgroups.ROOT / container
+
+
+def cpu_seconds(container: str) -> float:
+    """Return the CPU time of all the machine's processes, including those that have exited."""
+    cgroup = _cgroup(container)
+    if (cgroup / "cpuacct.usage").exists():
+        return int((cgroup / "cpuacct.usage").read_text()) / 1e9
+    return int(dict(map(str.split, (cgroup / "cpu.stat").read_text().splitlines()))["usage_usec"]) / 1e6
+
+
+def memory_mib(container: str) -> tuple[float, float]:
+    """Return the anonymous memory of all the machine's processes, and their resident mapped files.
+
+    A part of a file counts once, however many processes map it. PSS would be too low, because local machines
+    share pages with each other, and the cgroup's own figure includes the cache of every file that was copied.
+    """
+    anonymous = 0
+    mapped: dict[tuple[str, ...], int] = {}
+    pids = {pid for file in _cgroup(container).rglob("cgroup.procs") for pid in _read_lines(file)}
+    for pid in pids:
+        for words in map(str.split, _read_lines(Path("/proc", pid, "smaps"))):
+            if not words[0].endswith(":"):
+                part = tuple(words[2:5])  # offset, device and inode
+            elif words[0] == "Rss:":
+                resident = int(words[1])
+            elif words[0] == "Anonymous:":
+                anonymous += int(words[1])
+                mapped[part] = max(mapped.get(part, 0), resident - int(words[1]))
+    return anonymous / 1024, sum(mapped.values()) / 1024
+
+
+def _read_lines(file: Path) -> list[str]:
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
+        return file.read_text().splitlines()
+    return []
