@@ -196,7 +196,7 @@
       kubeforge.machine.ready:
         names: "{{ kubeforge_units }}"
         release: "{{ base_identity.release | default('') }}"
-      when: kubeforge_rollout is not defined or kubeforge_rollout.held is not exists
+        held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"
       tags: [always, wait]
     - name: Remove what is no longer wanted
       kubeforge.machine.prune:

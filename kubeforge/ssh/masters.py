@@ -15,7 +15,7 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -51,18 +51,18 @@ class Master:
         self.login = login
         self.idle_since = 0.0
         self._pinned_size, self._pinned_digest = 0, b""
-        self._socket = processes.private_directory() / str(next(_socket_numbers))
-        self._log = self._socket.with_suffix(".log")
+        self.socket = processes.private_directory() / str(next(_socket_numbers))
+        self._log = self.socket.with_suffix(".log")
         program, *options = login.command
         command = [program, "-N", "-o", "ControlMaster=yes", "-o", "ControlPersist=no", *options]
-        command += [*defaults, "-S", str(self._socket), "--", login.host]  # Of several -S, the last counts.
+        command += [*defaults, "-S", str(self.socket), "--", login.host]  # Of several -S, the last counts.
         with self._log.open("ab") as log:
             self._process = processes.start(command, stderr=log, environment=environment)
 
     def wait_for_login(self, seconds: float) -> str:
         """Return an empty string once ssh has logged in, or else its messages."""
         started_at = time.monotonic()
-        while not self._socket.exists():
+        while not self.socket.exists():
             elapsed = time.monotonic() - started_at
             if self._process.poll() is not None or elapsed > seconds:
                 messages = self._log.read_text(errors="replace").strip()
@@ -76,7 +76,7 @@ class Master:
         self, command: str, files: Sequence[int], timeout: float = _SESSION_SECONDS, *, terminal: bool = False
     ) -> sessions.Session:
         """Start a command. Raises: TimeoutError, paramiko.SSHException."""
-        return sessions.Session(self._socket, command, files, timeout, terminal=terminal)
+        return sessions.Session(self.socket, command, files, timeout, terminal=terminal)
 
     def remember_host_keys(self, known_hosts: Path) -> None:
         content = _read_host_keys(known_hosts)
@@ -98,7 +98,7 @@ class Master:
 
     def close(self) -> None:
         processes.stop(self._process)
-        self._socket.unlink(missing_ok=True)
+        self.socket.unlink(missing_ok=True)
         self._log.unlink(missing_ok=True)
 
 
@@ -181,6 +181,18 @@ def borrow(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterato
         master.close()
         raise
     _pool.put(master)
+
+
+@contextlib.contextmanager
+def lend_idle(machines: Iterable[model.Machine], known_hosts: Path) -> Iterator[dict[str, Path]]:
+    """Yield the control sockets of those machines that have an idle master, for other ssh processes."""
+    sockets = {}
+    with contextlib.ExitStack() as stack:
+        for machine in machines:
+            if not machine.is_admin_host and (master := _pool.take(_describe_login(machine, known_hosts))):
+                stack.callback(_pool.put, master)
+                sockets[machine.name] = master.socket
+        yield sockets
 
 
 def _reuse(login: _Login, known_hosts: Path) -> Master | None:

@@ -36,6 +36,8 @@ PARTS = {
     "ansible.inventory.manager:InventoryManager._match_list": "self items pattern_str",
     "ansible.inventory.manager:InventoryManager._split_subscript": "self pattern",
     "ansible.playbook.task:Task.__init__": "self block role",
+    "ansible.playbook.task:Task._resolve_conditional": "self conditional variables",
+    "ansible.plugins.strategy:StrategyBase._process_pending_results": "self iterator",
     "ansible.plugins.strategy:WorkerProcess": "final_q task_vars host task play_context loader",
     "ansible.executor.task_result:_RawTaskResult": "host task return_data task_fields",
     "ansible.executor.task_executor:TaskExecutor": (
@@ -69,6 +71,11 @@ def test_ansible_task_has_private_uuid_and_parent():
     task = pkgutil.resolve_name("ansible.playbook.task:Task")()
     assert task._uuid
     assert task._parent is None
+
+
+def test_ansible_strategy_has_its_private_results_and_blocked_hosts():
+    names = pkgutil.resolve_name("ansible.plugins.strategy:StrategyBase.__init__").__code__.co_names
+    assert {"_pending_results", "_results", "_blocked_hosts"} <= set(names)
 
 
 def test_openssl_handle_is_reachable_from_ssl_context():

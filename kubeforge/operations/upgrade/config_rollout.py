@@ -3,12 +3,14 @@
 Only machines with changes take part. A first run of the playbook changes, on all of them at once, whatever
 cannot cause an outage: new machines, new services and services that are down. It holds back every change to a
 service that works. The machines with such changes then follow in waves. A wave that fails gets its previous
-files back, and the rest is untouched.
+files back, and the rest is untouched. Where they can, workers get what the first run has rendered for them,
+and each starts as soon as another has passed its checks.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import tempfile
 from collections import Counter, defaultdict
@@ -16,10 +18,10 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from kubeforge import errors
-from kubeforge.inventory import model
-from kubeforge.operations.upgrade import draining, rollout, unfinished, waves
+from kubeforge.inventory import connection, model
+from kubeforge.operations.upgrade import draining, overlap, rollout, unfinished, waves
 from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import records, role_inputs, selection
+from kubeforge.stages.converge import ansible, records, rendered_calls, role_inputs, selection
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.software import switching
 from kubeforge.state import local as states
@@ -67,10 +69,10 @@ def run(
         )
     selected_work = selection.select_machines_and_roles(inventory, state, inputs, scope, progress)
     if selected_work.machines:
-        config_rollout.apply(selected_work, inputs)
+        unchecked_names = config_rollout.apply(selected_work, inputs)
         if selected_work.roles is not None:
             # One role's change can affect another's service, which then shows as drift.
-            changed_scope = selection.Scope(limit=frozenset(selected_work.machines))
+            changed_scope = selection.Scope(limit=unchecked_names)
             if (
                 remaining_work := selection.select_machines_and_roles(
                     inventory, state, inputs, changed_scope, progress
@@ -103,7 +105,12 @@ class _Rollout:
         self.change_counts = Counter[str]()
 
     def run_playbook(
-        self, playbook: str, log_name: str, variables: Mapping[str, object], *arguments: str
+        self,
+        playbook: str,
+        log_name: str,
+        variables: Mapping[str, object],
+        *arguments: str,
+        observe: ansible.OnEvent | None = None,
     ) -> None:
         arguments += ("--extra-vars", json.dumps(variables)) if variables else ()
         result = converge.play(
@@ -113,27 +120,77 @@ class _Rollout:
             playbook=playbook,
             log_name=log_name,
             arguments=arguments,
+            observe=observe,
         )
         self.change_counts.update(result.changed)
 
+    def _step_settings(self, step: str, deferred_dir: Path) -> dict[str, object]:
+        return {"step": step, "held": str(deferred_dir), "api_port": api_port(self._inventory)}
+
     def _step_variables(self, step: str, deferred_dir: Path) -> dict[str, object]:
-        settings = {"step": step, "held": str(deferred_dir), "api_port": api_port(self._inventory)}
+        settings = self._step_settings(step, deferred_dir)
         return {"kubeforge_rollout": settings, "etcd_cluster_exists": self._has_etcd}
 
-    def apply(self, selected: selection.Selection, inputs: selection.Inputs) -> None:
+    def apply(self, selected: selection.Selection, inputs: selection.Inputs) -> frozenset[str]:
+        """Apply the selected roles, and return the machines that may still differ from their records."""
         with tempfile.TemporaryDirectory(prefix="kubeforge-rollout-") as directory:
             deferred_dir, calls_dir = Path(directory, "held"), Path(directory, "calls")
             calls_dir.mkdir()
             variables = self._step_variables("hold", deferred_dir) | {"kubeforge_records": str(calls_dir)}
-            self.run_playbook(converge.SITE_PLAYBOOK, "converge", variables, *selected.playbook_arguments())
+            calls = rendered_calls.RenderedCalls(
+                self._inventory, self._state, self._step_settings("apply", deferred_dir), self._progress
+            )
+            arguments = selected.playbook_arguments()
+            with ansible.share_connections(self._inventory.machines, self._state) as connections:
+                self.run_playbook(
+                    converge.SITE_PLAYBOOK,
+                    "converge",
+                    variables | connections,
+                    *arguments,
+                    observe=calls.collect,
+                )
             for name in inputs.keys() & set(selected.machines):
                 if (calls_dir / name).exists():
                     records.save(self._state, name, inputs[name], calls_dir / name, selected.roles)
-            if units := _read_deferred_units(deferred_dir):
-                self._roll_out_waves(selected, units, self._step_variables("apply", deferred_dir))
+            if not (units := _read_deferred_units(deferred_dir)):
+                return frozenset(selected.machines)
+            with contextlib.closing(calls):
+                self._roll_out_waves(selected, units, self._step_variables("apply", deferred_dir), calls)
+                drifted_names = self._complete(selected.machines, calls)
+            self.change_counts.update(calls.change_counts)
+            return drifted_names
+
+    def _complete(self, names: Collection[str], calls: rendered_calls.RenderedCalls) -> frozenset[str]:
+        """Run the playbook's last tasks, and return the machines that differ from their records."""
+        threads, limit = overlap.Threads(), connection.parallel_connections(self._inventory)
+        drifted_names: set[str] = set()
+        failures: list[errors.ConvergeError] = []
+
+        def complete(name: str) -> None:
+            try:
+                if not calls.complete(name):
+                    drifted_names.add(name)
+            except errors.ConvergeError as error:
+                failures.append(error)
+
+        for name in names:
+            threads.wait_until_at_most(limit - 1)
+            threads.start(name, functools.partial(complete, name))
+        threads.wait_until_at_most(0)
+        if failures[1:]:
+            failures[
+                0
+            ].hint += f"; these machines failed too: {', '.join(error.machine for error in failures[1:])}"
+        if failures:
+            raise failures[0]
+        return frozenset(drifted_names)
 
     def _roll_out_waves(
-        self, selected_work: selection.Selection, units: dict[str, set[str]], variables: dict[str, object]
+        self,
+        selected_work: selection.Selection,
+        units: dict[str, set[str]],
+        variables: dict[str, object],
+        calls: rendered_calls.RenderedCalls,
     ) -> None:
         nodes_to_drain = [name for name in units if DRAIN in units[name] or name in self._drains]
         if nodes_to_drain and self._inventory.settings.upgrade.drain == "never":
@@ -142,20 +199,42 @@ class _Rollout:
                 "CPU or memory manager settings need a drain, but `upgrade.drain` is never",
                 hint="remove that setting, or stop those pods and run the command again",
             )
+        planned_waves, at_once = plan_waves(self._inventory, units, self._setting_switch), 1
+        workers = [name for wave in planned_waves if wave.kind == "workers" for name in wave.machines]
+        is_rendered = all(
+            units[name] <= rendered_calls.UNITS and name not in self._drains for name in workers
+        )
+        if is_rendered:
+            at_once = max(len(wave.machines) for wave in planned_waves)
+            planned_waves = tuple(
+                waves.Wave(wave.kind, (name,)) for wave in planned_waves for name in wave.machines
+            )
+
+        def change(wave: waves.Wave) -> None:
+            if is_rendered and wave.kind == "workers":
+                calls.apply(*wave.machines)
+            else:
+                arguments = selected_work.playbook_arguments(wave.machines)
+                self.run_playbook(
+                    converge.SITE_PLAYBOOK, f"rollout-{wave.machines[0]}", variables, *arguments
+                )
+
+        def revert(wave: waves.Wave) -> None:
+            if is_rendered and wave.kind == "workers":
+                calls.revert(*wave.machines)
+            else:
+                self.run_playbook(
+                    REVERT, f"revert-{wave.machines[0]}", variables, "--limit", ",".join(wave.machines)
+                )
+
         rollout.run(
             self._state,
-            plan_waves(self._inventory, units, self._setting_switch),
-            lambda wave: self.run_playbook(
-                converge.SITE_PLAYBOOK,
-                f"rollout-{wave.machines[0]}",
-                variables,
-                *selected_work.playbook_arguments(wave.machines),
-            ),
+            planned_waves,
+            change,
             self._progress,
             "the rollout",
-            revert=lambda wave: self.run_playbook(
-                REVERT, f"revert-{wave.machines[0]}", variables, "--limit", ",".join(wave.machines)
-            ),
+            revert=revert,
+            at_once=at_once,
             restarts_kubelet={name for name in units if "kubelet" in units[name]},
             checks=rollout.Checks(
                 inventory=self._inventory,
@@ -164,9 +243,6 @@ class _Rollout:
                 runs_probes=True,
             ),
             prepare=lambda wave: self._drained([name for name in wave.machines if name in nodes_to_drain]),
-        )
-        self.run_playbook(
-            converge.SITE_PLAYBOOK, "wait", {}, "--tags", "wait", "--limit", ",".join(selected_work.machines)
         )
 
     @contextlib.contextmanager

@@ -1,11 +1,13 @@
-"""Changes machines one wave at a time, and stops at a wave that does not recover."""
+"""Changes machines in waves, and stops at a wave that does not recover."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -16,7 +18,14 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations import service_health
-from kubeforge.operations.upgrade import canary, function_gate, health_gate, unfinished
+from kubeforge.operations.upgrade import (
+    canary,
+    function_gate,
+    health_gate,
+    overlap,
+    unfinished,
+    wave_outcomes,
+)
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.verify import functions
@@ -64,51 +73,82 @@ def run(
     restarts_kubelet: Collection[str] = (),
     checks: Checks | None = None,
     prepare: Callable[[Wave], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+    at_once: int = 1,
 ) -> None:
     """Call `change` for each wave in turn, and `revert` for a wave that fails.
 
     `description` names the operation in errors. Nodes in `restarts_kubelet` must report again, because a
     silent node stays Ready for a while. The context `prepare` surrounds a wave, its checks and its revert.
 
+    Up to `at_once` waves of workers overlap, except those that are the first to change a unit. If one fails,
+    the others that are in progress are reverted too.
+
     Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
     initial_health = read_health(state)
-    tested_units: set[tuple[str, str]] = set()
     known_problems: set[tuple[str, str]] = set()
-    for number, wave in enumerate(waves):
-        completed_names = [name for past_wave in waves[:number] for name in past_wave.machines]
-        remaining_names = [name for next_wave in waves[number + 1 :] for name in next_wave.machines]
-        if checks:
-            unfinished.record_unfinished_rollout(
-                state, description, checks.command, completed_names, [*wave.machines, *remaining_names]
-            )
-        progress("", f"{number + 1} of {len(waves)}: {', '.join(wave.machines)}")
-        changed_by_machine = checks.changed if checks else {}
-        untested_units = {
-            (wave.kind, unit) for name in wave.machines for unit in changed_by_machine.get(name, ())
-        } - tested_units
-        tested_units |= untested_units
-        new_units = {unit for _, unit in untested_units}
+    outcome, threads = wave_outcomes.Outcome(waves), overlap.Threads()
+
+    def change_wave(wave: Wave, new_units: set[str]) -> None:
         try:
             with (
                 prepare(wave),
-                contextlib.closing(_HealthGate(state, wave, checks, new_units, progress)) as gate,
+                contextlib.closing(
+                    _HealthGate(state, wave, checks, new_units, progress, outcome.stopped)
+                ) as gate,
             ):
-                known_problems |= gate.full_datastore_problems()
+                known_problems.update(gate.full_datastore_problems())
+                if outcome.stopped.is_set():
+                    return
                 try:
                     change(wave)
                     gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
                 except (errors.ConvergeError, errors.VerifyError) as error:
+                    outcome.fail(wave, error)
                     if revert is not None:
-                        is_restored, error.hint = _revert_wave(revert, wave, error)
-                        if is_restored and not completed_names:
-                            unfinished.clear_unfinished_rollout(state)
+                        outcome.revert(wave, revert)
                     raise
+            outcome.completed.add(wave)
         except (errors.ConvergeError, errors.VerifyError) as error:
-            summary = _describe_stopped_rollout(description, completed_names, remaining_names)
-            error.hint = "; ".join(filter(None, (error.hint, summary)))
-            raise
-    unfinished.clear_unfinished_rollout(state)
+            outcome.fail(wave, error)
+
+    def record_progress() -> None:
+        if checks:
+            unfinished.record_unfinished_rollout(state, description, checks.command, *outcome.split_names())
+
+    try:
+        for number, (wave, new_units) in enumerate(
+            _with_new_units(waves, checks.changed if checks else {}), 1
+        ):
+            overlaps = at_once > 1 and wave.kind == "workers" and not new_units
+            threads.wait_until_at_most(at_once - 1 if overlaps else 0)
+            if outcome.stopped.is_set():
+                break
+            record_progress()
+            progress("", f"{number} of {len(waves)}: {', '.join(wave.machines)}")
+            if overlaps:
+                threads.start(wave.machines[0], functools.partial(change_wave, wave, new_units))
+            else:
+                change_wave(wave, new_units)
+        threads.wait_until_at_most(0)
+    finally:
+        outcome.stopped.set()
+    if outcome.is_partly_changed:
+        record_progress()
+    else:
+        unfinished.clear_unfinished_rollout(state)
+    outcome.raise_first_failure(description)
+
+
+def _with_new_units(
+    waves: Sequence[Wave], changed: Mapping[str, Collection[str]]
+) -> Iterator[tuple[Wave, set[str]]]:
+    """Yield each wave with the units that no earlier wave of its kind changes."""
+    tested_units: set[tuple[str, str]] = set()
+    for wave in waves:
+        units = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())}
+        yield wave, {unit for _, unit in units - tested_units}
+        tested_units |= units
 
 
 class _HealthGate:
@@ -121,7 +161,9 @@ class _HealthGate:
         checks: Checks | None,
         new_units: set[str],
         progress: Progress,
+        stopped: threading.Event | None = None,
     ) -> None:
+        self._stopped = stopped or threading.Event()
         self._state, self._machine_names, self._rollout_checks, self._progress = (
             state,
             wave.machines,
@@ -132,7 +174,7 @@ class _HealthGate:
         self._observe_seconds = (
             WATCH_KUBELET if "kubelet" in new_units else OBSERVE_SECONDS if new_units else 0.0
         )
-        self._health_before_wave = read_health(state, self._machine_names)
+        self._health_before_wave = read_health(state, self._machine_names, all_nodes=bool(new_units))
         self._services_before_wave = self._read_services()
         self._slowdown = service_health.max_slowdown(self._services_before_wave)
         node = self._machine_names[0]
@@ -185,7 +227,7 @@ class _HealthGate:
         start_time = time.monotonic()
         if self._observe_seconds:
             self._progress(self._machine_names[0], f"watching for {self._observe_seconds:.0f} s")
-        while True:
+        while not self._stopped.is_set():
             elapsed = time.monotonic() - start_time
             findings = self._node_findings(at_start, stale_heartbeats)
             if not findings and elapsed >= self._observe_seconds:
@@ -207,12 +249,13 @@ class _HealthGate:
                 message = "\n".join(finding.message for finding in findings)
                 raise errors.VerifyError(message, hint=findings[0].hint)
             # On a slow machine, the checks take CPU time from the services that are starting.
-            time.sleep((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
+            self._stopped.wait((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
+        raise errors.VerifyError("the rollout has stopped at another machine")
 
     def _node_findings(
         self, initial_health: health_gate.Health, stale_heartbeats: Mapping[str, str]
     ) -> list[health_gate.Finding]:
-        current_health = read_health(self._state, self._machine_names)
+        current_health = read_health(self._state, self._machine_names, all_nodes=False)
         findings = (
             list(health_gate.node_findings(self._machine_names, self._health_before_wave, current_health))
             if self._is_strict
@@ -243,41 +286,24 @@ class _HealthGate:
         return [health_gate.Finding(message, hint)] if problem else []
 
 
-def _revert_wave(revert_change: Change, wave: Wave, cause: errors.KubeforgeError) -> tuple[bool, str]:
-    """Revert the wave. Return whether that succeeded, and the hint that says so."""
-    names = ", ".join(wave.machines)
-    try:
-        revert_change(wave)
-    except errors.ConvergeError as error:
-        return False, f"{cause.hint}; the previous configuration did not come back either ({error.message})"
-    restored_message = (
-        f"the previous configuration is restored on {names}; fix the cause and run the command again"
-    )
-    return True, f"{cause.hint}; {restored_message}" if isinstance(
-        cause, errors.VerifyError
-    ) else restored_message
+def read_health(
+    state: states.ClusterState, with_pods_of: Collection[str] = (), *, all_nodes: bool = True
+) -> health_gate.Health:
+    """Read the health and the pods of some nodes from the API, and with `all_nodes` the others' health."""
+    return asyncio.run(_query_health(state, with_pods_of, all_nodes))
 
 
-def _describe_stopped_rollout(
-    description: str, completed_names: Sequence[str], remaining_names: Sequence[str]
-) -> str:
-    """Describe which machines a stopped rollout has changed and which it has not."""
-    parts = (
-        f"done: {', '.join(completed_names)}" if completed_names else "",
-        f"untouched: {', '.join(remaining_names)}" if remaining_names else "",
-    )
-    return f"{description} stopped here ({'; '.join(filter(None, parts)) or 'no other machine is affected'})"
-
-
-def read_health(state: states.ClusterState, with_pods_of: Collection[str] = ()) -> health_gate.Health:
-    """Read the health of all nodes from the API, and the pods of some."""
-    return asyncio.run(_query_health(state, with_pods_of))
-
-
-async def _query_health(state: states.ClusterState, pod_nodes: Collection[str]) -> health_gate.Health:
+async def _query_health(
+    state: states.ClusterState, pod_nodes: Collection[str], all_nodes: bool = True
+) -> health_gate.Health:
+    selectors = [""] if all_nodes else [f"metadata.name={name}" for name in pod_nodes]
     async with admin_client.client(state) as api:
         try:
-            nodes = (await api.list(NODES)).items
+            nodes = [
+                node
+                for selector in selectors
+                for node in (await api.list(NODES, field_selector=selector)).items
+            ]
             pods = [
                 pod
                 for name in pod_nodes

@@ -17,14 +17,14 @@ import subprocess
 import sys
 import sysconfig
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TextIO
 
 import msgspec
 
 from kubeforge import child_processes, errors, resources
-from kubeforge.inventory import ssh_options
+from kubeforge.inventory import model, ssh_options
 from kubeforge.ssh import masters, processes
 from kubeforge.stages.converge import events
 from kubeforge.state import local as states
@@ -35,6 +35,7 @@ GRACE_SECONDS = 10.0
 """Seconds that an interrupted ansible-playbook gets to exit."""
 _KILL_WAIT_SECONDS = 3.0
 """Seconds to wait after SIGKILL. Zombies stay in the group, and a container's init may never reap them."""
+_CONTROL_PATH = "%(directory)s/%%C"
 _QUICK_START = str(Path(__file__).with_name("quick_start.py"))
 
 
@@ -76,7 +77,7 @@ def render_ansible_cfg(state: states.ClusterState, machines: int) -> str:
         "pipelining": "True",
         "ssh_args": options,
         "control_path_dir": str(ssh_control_directory(state)),
-        "control_path": "%(directory)s/%%C",
+        "control_path": _CONTROL_PATH,
         "retries": "1",
     }
     buffer = io.StringIO()
@@ -110,6 +111,17 @@ def drop_ssh_connections(state: states.ClusterState) -> None:
     """Drop persistent SSH connections, because the addresses may now belong to other machines."""
     masters.close_idle()
     states.remove_tree(ssh_control_directory(state))
+
+
+@contextlib.contextmanager
+def share_connections(
+    machines: Iterable[model.Machine], state: states.ClusterState
+) -> Iterator[dict[str, object]]:
+    """Yield the extra variables with which a playbook uses our idle connections, and does not log in."""
+    with masters.lend_idle(machines, state.known_hosts) as sockets:
+        paths = {name: str(path) for name, path in sockets.items()}
+        lookup = f"{{{{ kubeforge_sockets.get(inventory_hostname, '{_CONTROL_PATH}') }}}}"
+        yield {"kubeforge_sockets": paths, "ansible_control_path": lookup}
 
 
 def run(
@@ -182,7 +194,7 @@ def run(
                 for line in pipe:
                     event = events.parse(line)
                     received_events.append(event)
-                    _log_event(log, event)
+                    log_event(log, event)
                     on_event(event)
             code = process.wait()
         except BaseException:
@@ -200,7 +212,7 @@ def run(
     )
 
 
-def _log_event(log: TextIO, event: events.Event) -> None:
+def log_event(log: TextIO, event: events.Event) -> None:
     match event.event:
         case "play":
             log.write(f"\nPLAY {event.name}\n")
@@ -215,6 +227,9 @@ def _log_event(log: TextIO, event: events.Event) -> None:
         case "stats":
             for name, counts in sorted(event.hosts.items()):
                 log.write(f"RECAP {name}: {' '.join(f'{key}={value}' for key, value in counts.items())}\n")
+
+
+_log_event = log_event  # its name in earlier releases
 
 
 def _stop_process_group(process: subprocess.Popen[bytes]) -> None:

@@ -61,6 +61,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     output: dict[str, Any] = {}
     diff: tuple[Diff, ...] = ()
     hosts: dict[str, dict[str, int]] = {}
+    rendered_call: str = ""
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,25 +6,17 @@ content of files. Without a record, as on another administrator's computer, all 
 
 from __future__ import annotations
 
-import functools
 import hashlib
-import importlib.util
-import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import msgspec
 
-from kubeforge import resources
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
+from kubeforge.stages.converge import programs
 from kubeforge.state import local as states
-
-_PROTOCOL_MODULE_PATH = (
-    "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils/protocol.py"
-)
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,19 +105,6 @@ def are_source_files_unchanged(record: Record, state: states.ClusterState) -> bo
         return False
 
 
-@functools.cache
-def _load_protocol_module() -> ModuleType:
-    """Load the collection's module, which is not on our import path.
-
-    `runpy.run_path` fails once Ansible has read an inventory, because its import hook claims this path.
-    """
-    spec = importlib.util.spec_from_file_location("protocol", resources.path(_PROTOCOL_MODULE_PATH))
-    assert spec and spec.loader
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
 def call_program(
     machine: model.Machine, known_hosts: Path, program: str, params: dict[str, Any], timeout: float
 ) -> dict[str, Any]:
@@ -133,29 +112,21 @@ def call_program(
 
     Raises: ssh.Unreachable.
     """
-    protocol = _load_protocol_module()
-    request = protocol.encode_request((program,), params, check=False)
-    python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
-    script = shlex.join([python, "-I", "-c", protocol.START])
-    with ssh.connect(machine, known_hosts) as client:
-        output = ssh.run_as_root(client, machine, script, f"{request.decode()}\n", timeout=timeout)
-    return protocol.parse_result(output) or {"failed": True, "msg": "it returned no result"}
+    with programs.start(machine, known_hosts, timeout) as process:
+        return process.call((program,), params)
 
 
 def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> str:
     """Return how the machine differs from its record or why that is unknown, or else an empty string."""
-    protocol = _load_protocol_module()
-    programs = dict.fromkeys(name for task_call in record.calls for name in task_call.programs)
-    request = protocol.encode_request(
-        (*programs, "drift"), {"calls": msgspec.to_builtins(record.calls)}, check=True
-    )
-    python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
     try:
-        with ssh.connect(machine, known_hosts) as client:
-            output = ssh.run_as_root(
-                client, machine, shlex.join([python, "-I", "-c", protocol.START]), f"{request.decode()}\n"
-            )
+        with programs.start(machine, known_hosts, ssh.SCRIPT_TIMEOUT_SECONDS) as process:
+            return ask_for_drift(record, process)
     except ssh.Unreachable as error:
         return str(error)
-    result = protocol.parse_result(output) or {"msg": "it returned no result"}
+
+
+def ask_for_drift(record: Record, process: programs.Process) -> str:
+    """Return how the process's machine differs from its record, or an empty string."""
+    names = dict.fromkeys(name for task_call in record.calls for name in task_call.programs)
+    result = process.call((*names, "drift"), {"calls": msgspec.to_builtins(record.calls)}, check=True)
     return str(result["drift"] if "drift" in result else result["msg"])

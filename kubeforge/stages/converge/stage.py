@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -59,6 +60,7 @@ def play(
     playbook: str,
     log_name: str,
     arguments: Sequence[str] = (),
+    observe: ansible.OnEvent | None = None,
 ) -> Result:
     """Run a playbook with the existing generated inventory and extra ansible-playbook `arguments`.
 
@@ -66,6 +68,8 @@ def play(
     """
 
     def on_event(event: events.Event) -> None:
+        if observe:
+            observe(event)
         if event.event == "start":
             progress(event.host, events.step_name(event.task))
         elif event.event == "result" and event.status == "changed":
@@ -88,15 +92,19 @@ def play(
 
 
 def error_from_playbook_result(result: ansible.PlaybookResult) -> errors.ConvergeError:
+    return error_from_failures(result.failures, result.log)
+
+
+def error_from_failures(failures: Sequence[events.Failure], log: Path) -> errors.ConvergeError:
     """Build an error from the first failure, naming the other machines that failed."""
-    first_failure = result.failures[0]
-    other_machines = [failure.machine for failure in result.failures[1:]]
+    first_failure = failures[0]
+    other_machines = [failure.machine for failure in failures[1:]]
     suffix = f" (also on {', '.join(other_machines)})" if other_machines else ""
     return errors.ConvergeError(
         f"{first_failure.machine}: step '{first_failure.step}' failed{suffix}: {first_failure.cause}",
         machine=first_failure.machine,
         step=first_failure.step,
         excerpt=first_failure.excerpt,
-        log=str(result.log),
+        log=str(log),
         hint=first_failure.hint,
     )

@@ -12,6 +12,6 @@
     if systemctl is-active --quiet NetworkManager; then
       systemctl reload NetworkManager && echo reloaded
     fi
-  when: __cni_files is changed
+  when: __cni_files is changed and kubeforge_machine.network_manager | default(true)
   register: __cni_reload
   changed_when: __cni_reload.stdout != ''

@@ -165,7 +165,7 @@ class Machines:
         service = service_health.Service(problem=self.problems[machine.name], log="dial: refused")
         return service_health.Report(services={"kube-proxy": service}, slowdown=self.slowdown)
 
-    def roll_out(self, effect: Callable[[str], object], **options: bool) -> None:
+    def roll_out(self, effect: Callable[[str], object], at_once: int = 1, **options: bool) -> None:
         def change(wave: Wave) -> None:
             self.changed += wave.machines
             effect(wave.machines[0])
@@ -177,6 +177,7 @@ class Machines:
             ignore_progress,
             "the rollout",
             revert=lambda wave: self.reverted.extend(wave.machines),
+            at_once=at_once,
             checks=rollout.Checks(
                 inventory=self.inventory, changed=dict.fromkeys(self.problems, ("kubelet",)), **options
             ),
@@ -228,6 +229,60 @@ def test_unhealthy_running_service_stops_rollout_but_not_rollback(
 
     machines.roll_out(break_proxy, strict=False)
     assert (machines.reverted, unfinished.describe_unfinished_rollout(state)) == (["w1", "w2"], "")
+
+
+def test_next_worker_starts_as_soon_as_one_has_passed_but_not_before(operator: AdminHost) -> None:
+    steps: list[str] = []
+
+    def change(wave: Wave) -> None:
+        (name,) = wave.machines
+        steps.append(f"start {name}")
+        if awaited := {"w1": "start w3", "w2": "start w1"}.get(name):
+            eventually(lambda: awaited in steps)
+        steps.append(f"end {name}")
+
+    waves = [Wave("control_plane", ("cp1",)), *(Wave("workers", (name,)) for name in ("w1", "w2", "w3"))]
+    rollout.run(operator.state, waves, change, ignore_progress, "the rollout", at_once=2)
+    assert steps[:2] == ["start cp1", "end cp1"]
+    assert steps.index("end w2") < steps.index("start w3") < steps.index("end w1")
+
+
+def test_failed_worker_reverts_those_in_progress_and_starts_no_other(operator: AdminHost) -> None:
+    changed: list[str] = []
+    reverted: list[str] = []
+
+    def change(wave: Wave) -> None:
+        changed.extend(wave.machines)
+        if wave.machines == ("w2",):
+            eventually(lambda: "w1" in changed)
+            raise errors.ConvergeError("w2: kubelet exits", hint="it resumes at this step")
+
+    def revert(wave: Wave) -> None:
+        reverted.extend(wave.machines)
+
+    waves = [Wave("workers", (name,)) for name in ("w1", "w2", "w3")]
+    with pytest.raises(errors.ConvergeError, match="w2: kubelet exits") as raised:
+        rollout.run(
+            operator.state,
+            waves,
+            change,
+            ignore_progress,
+            "the rollout",
+            revert=revert,
+            restarts_kubelet=["w1"],
+            at_once=2,
+        )
+    assert sorted(changed) == sorted(reverted) == ["w1", "w2"]
+    assert raised.value.hint == (
+        "the previous configuration is restored on w1, w2; fix the cause and run the command again; "
+        "the rollout stopped here (untouched: w3)"
+    )
+
+
+def test_first_worker_to_change_a_unit_overlaps_with_no_other(machines: Machines) -> None:
+    with pytest.raises(errors.VerifyError, match="kube-proxy on w1"):
+        machines.roll_out(lambda name: machines.problems.update({name: "it is stuck"}), at_once=3)
+    assert (machines.changed, machines.reverted) == (["w1"], ["w1"])
 
 
 def test_node_pressure_on_first_machine_stops_rollout(

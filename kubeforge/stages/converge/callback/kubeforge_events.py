@@ -100,6 +100,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
             fields["hidden"] = True
         else:
             fields["output"] = _failure_output(values, status)
+            fields["rendered_call"] = values.get("rendered_call", "")
             if status == "changed" or self._extract_diffs(values):
                 fields["diff"] = self._extract_diffs(values)
                 fields["names"] = _task_target_names(task, values)

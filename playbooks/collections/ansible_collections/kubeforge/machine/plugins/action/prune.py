@@ -20,5 +20,8 @@ class ActionModule(RemoteAction):
         "only_volumes": {"type": "bool", "default": False},
     }
 
+    def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
+        return self.remote(arguments, variables) | self.rendered_call(arguments | {"held": False}, variables)
+
     def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:
         return {"params": params | {"held": False}}

@@ -15,4 +15,10 @@ class ActionModule(RemoteAction):
         "names": {"type": "list", "elements": "str", "required": True},
         "timeout": {"type": "int", "default": 300},
         "release": {"type": "str", "default": ""},
+        "held": {"type": "bool", "default": False},
     }
+
+    def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
+        if arguments.pop("held", False):
+            return {"changed": False, **self.rendered_call(arguments, variables)}
+        return self.remote(arguments, variables)

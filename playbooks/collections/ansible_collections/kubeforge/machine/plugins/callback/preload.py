@@ -8,6 +8,7 @@ Jinja's bytecode cache.
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 from pathlib import Path
@@ -18,7 +19,7 @@ import jinja2
 from ansible._internal._templating import _jinja_bits
 from ansible.plugins.callback import CallbackBase
 from ansible.plugins.loader import connection_loader, filter_loader, shell_loader, test_loader
-from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import idle, threads
 
 DOCUMENTATION = """
 name: preload
@@ -37,14 +38,15 @@ def cache_compiled_templates(folder: Path) -> None:
     compile_template = _jinja_bits.AnsibleEnvironment.compile
 
     def compile_template_cached(environment: Any, source: Any, *arguments: Any, **options: Any) -> Any:
-        if not isinstance(source, str) or arguments or options:
+        if arguments or options:
             return compile_template(environment, source, *arguments, **options)
         context = _jinja_bits._TemplateCompileContext.current(optional=True)
         settings = [getattr(environment, name) for name in _jinja_bits._TEMPLATE_OVERRIDE_FIELD_NAMES]
         escape_backslashes = bool(context and context.escape_backslashes)
         name = f"{ansible.__version__} {jinja2.__version__} {escape_backslashes} {settings} {source}"
         if name not in compiled_templates:
-            bucket = cache.get_bucket(environment, name, None, source)
+            # An expression, such as a task's condition, arrives as a syntax tree.
+            bucket = cache.get_bucket(environment, name, None, str(source))
             if bucket.code is None:
                 bucket.code = compile_template(environment, source)
                 cache.set_bucket(bucket)
@@ -65,6 +67,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
     def v2_playbook_on_start(self, playbook: Any) -> None:
         for loader in (filter_loader, test_loader):
             list(loader.all())
+            loader.get = functools.cache(loader.get)
         connection_loader.get("ssh", class_only=True)
         shell_loader.get("sh", class_only=True)
         base_dir = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
@@ -73,6 +76,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)
         gc.enable()
+        idle.sleep_until_results()
         threads.enable_threaded_workers()
 
 

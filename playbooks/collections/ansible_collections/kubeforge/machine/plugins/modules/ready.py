@@ -20,6 +20,10 @@ options:
     description: The release to record in /etc/kubeforge/machine.json once all units are active.
     type: str
     default: ""
+  held:
+    description: Whether a rollout is holding changes back. If so, the wait is left to its end.
+    type: bool
+    default: false
 """
 
 EXAMPLES = """

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import json
 import re
 import zlib
@@ -49,7 +50,7 @@ def load(name, source):
         return module
     return execute()
 request = json.loads(REQUEST)
-modules = [load(name, source) for name, source in request["programs"]]
+modules = [load(name, source) for name, source in json.loads(SOURCES)]
 try:
     result = modules[-1].run(request["params"], request["check"])
 except modules[0].Failure as failure:
@@ -80,12 +81,22 @@ def program_sources(programs: tuple[str, ...]) -> dict[str, str]:
     return collected_sources
 
 
+@functools.cache
+def _compress_sources(directory: Path, programs: tuple[str, ...]) -> tuple[bytes, zlib._Compress]:
+    """Return the start of every request for these programs, and the compressor that continues it."""
+    modules = [(f"{PACKAGE}.{name}", source) for name, source in program_sources(programs).items()]
+    compressor = zlib.compressobj(1)
+    start = compressor.compress(f"import sys\nMARK = {MARK!r}\nSOURCES = {json.dumps(modules)!r}\n".encode())
+    return start + compressor.flush(zlib.Z_SYNC_FLUSH), compressor
+
+
 def encode_request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -> bytes:
     """Encode a request for START, with the programs and the arguments for the last one's `run`."""
-    modules = [(f"{PACKAGE}.{name}", source) for name, source in program_sources(programs).items()]
-    content = json.dumps({"programs": modules, "params": params, "check": check}, default=str)
-    text = f"import sys\nMARK = {MARK!r}\nREQUEST = {content!r}\n{FRAME}"
-    return base64.b64encode(zlib.compress(text.encode(), 1))
+    start, shared_compressor = _compress_sources(PROGRAMS, tuple(programs))
+    compressor = shared_compressor.copy()
+    content = json.dumps({"params": params, "check": check}, default=str)
+    end = compressor.compress(f"REQUEST = {content!r}\n{FRAME}".encode()) + compressor.flush()
+    return base64.b64encode(start + end)
 
 
 def parse_result(output: str) -> dict[str, Any] | None:

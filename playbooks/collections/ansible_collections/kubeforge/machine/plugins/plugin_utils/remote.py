@@ -14,6 +14,7 @@ is named after the machine. `remote/drift.py` can repeat those calls without Ans
 from __future__ import annotations
 
 import json
+import os
 from typing import Any, ClassVar
 
 from ansible.errors import AnsibleActionFail
@@ -44,6 +45,8 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def arguments(self) -> dict[str, Any]:
         """Return the task's arguments, checked against `argument_spec`."""
+        # Validation makes a deep copy, which is many times slower for Ansible's tagged values.
+        self._task.args = json.loads(json.dumps(self._task.args, default=str))
         _, validated_args = self.validate_argument_spec(argument_spec=self.argument_spec)
         return dict(validated_args)
 
@@ -65,6 +68,19 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         raise AnsibleActionFail(
             f"{python} on the machine returned no result (exit code {exec_result['rc']}): {message}"
         )
+
+    def rendered_call(
+        self, params: dict[str, Any], variables: dict[str, Any], held: str = ""
+    ) -> dict[str, str]:
+        """Return the part of the result with which `kubeforge` makes this call later in a rollout.
+
+        It is empty until a change is held back. See `kubeforge.stages.converge.rendered_calls`.
+        """
+        rollout = variables.get("kubeforge_rollout")
+        if not (rollout and rollout["step"] == "hold" and os.path.exists(rollout["held"])):
+            return {}
+        call = {"task": self._task.get_name(), "programs": self.programs, "params": params, "held": held}
+        return {"rendered_call": json.dumps(call, default=str)}
 
     def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return the `params` of the call's record, and any `sources` that it read on the admin host."""

@@ -26,4 +26,4 @@ class RolloutAction(RemoteAction):
                 file.write(f"{variables['inventory_hostname']} {result['held']}\n")
                 if result.get("drain"):
                     file.write(f"{variables['inventory_hostname']} drain\n")
-        return result
+        return result | self.rendered_call(params, variables, result.get("held", ""))

@@ -1,7 +1,8 @@
 """Runs the collection's tasks in threads instead of Ansible's forks.
 
 A fork costs several times as much as such a task. Ansible is not thread-safe, so the threads take turns: only
-one runs at a time, and it yields while it sleeps or waits for a machine. All other tasks still fork.
+one runs at a time, and it yields while it sleeps or waits for a machine. All other tasks still fork,
+unless their condition skips them.
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ from contextlib import contextmanager
 from typing import Any
 
 from ansible._internal import _task
+from ansible.errors import AnsibleError
 from ansible.executor.task_executor import TaskExecutor
 from ansible.executor.task_result import _RawTaskResult
 from ansible.plugins import strategy
 
 ACTIONS = ("kubeforge.machine.", "ansible.builtin.assert")
 """Name prefixes of the actions that block only at those points."""
+_SHORTEST_SLEEP_SECONDS = 0.005
 
 _turn_lock = threading.Lock()
 _thread_state = threading.local()
@@ -102,13 +105,28 @@ def can_run_in_thread(task: Any) -> bool:
     return bool(task.action.startswith(ACTIONS) and not task.timeout)
 
 
+def _is_skipped(task: Any, variables: dict[str, Any]) -> bool:
+    if not task.when or task.loop or task.loop_with:
+        return False
+    try:
+        return not task._resolve_conditional(task.when, variables)
+    except AnsibleError:
+        return False  # The worker evaluates the condition again, and reports the error.
+
+
 def enable_threaded_workers() -> None:
     """Enable threaded workers. Call this from the thread that runs the strategies."""
     process_class = strategy.WorkerProcess
-    strategy.WorkerProcess = lambda **worker_args: (
-        Worker if can_run_in_thread(worker_args["task"]) else process_class
-    )(**worker_args)
-    time.sleep = allow_other_threads()(time.sleep)
+    sleep = allow_other_threads()(time.sleep)
+
+    def create_worker(**worker_args: Any) -> Any:
+        task = worker_args["task"]
+        uses_thread = can_run_in_thread(task) or _is_skipped(task, worker_args["task_vars"])
+        return (Worker if uses_thread else process_class)(**worker_args)
+
+    strategy.WorkerProcess = create_worker
+    # With more machines than workers, a strategy would look for a free worker 10,000 times a second.
+    time.sleep = lambda seconds: sleep(max(float(seconds), _SHORTEST_SLEEP_SECONDS))
     _acquire_turn()
 
 

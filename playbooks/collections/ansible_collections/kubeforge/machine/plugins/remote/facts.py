@@ -6,6 +6,7 @@ import glob
 import os
 import platform
 import re
+import shutil
 from typing import Any
 
 CAP_SYS_RESOURCE = 24
@@ -98,6 +99,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "hugetlb": has_hugetlb(),
         "inotify_limits": inotify_limits(),
         "systemd": systemd_version(),
+        "network_manager": bool(shutil.which("NetworkManager", path="/usr/sbin:/usr/bin")),
         "resolver": pod_resolv_conf_path(),
     }
     return {"changed": False, "ansible_facts": {"kubeforge_machine": machine_facts}}

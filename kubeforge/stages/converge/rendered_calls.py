@@ -1,0 +1,169 @@
+"""Applies what a run of the playbook has rendered and held back, without running Ansible again.
+
+The calls contain keys, so they exist only in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.progress import CHANGED_PREFIX
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.converge import ansible, events, programs, records
+from kubeforge.stages.converge import stage as converge
+from kubeforge.state import local as states
+from kubeforge.state import run_logs
+
+UNITS = frozenset(
+    {
+        "gateway",
+        "gateway-haproxy",
+        "kube-network",
+        "kube-proxy",
+        "kubelet",
+        "log-shipper",
+        "metrics-relay",
+        "node-storage",
+    }
+)
+"""The units whose roles only restart them when their files change. Other roles have more to decide."""
+_CALL_SECONDS = 3600.0
+"""The programs have their own deadlines, and ssh notices a lost connection."""
+
+
+class Call(msgspec.Struct, frozen=True, kw_only=True):
+    """A task's call of a program on the machine. `held` is the unit whose change it has held back."""
+
+    task: str
+    programs: tuple[str, ...]
+    params: dict[str, Any]
+    held: str = ""
+
+
+def _rollout_call(task: str, operation: str) -> Call:
+    return Call(task=task, programs=("rollout",), params={"operation": operation})
+
+
+_BEGIN = _rollout_call("Revert an interrupted rollout", "begin")
+_FINISH = _rollout_call("Wait for the restarted services", "finish")
+_REVERT = _rollout_call("Restore the previous configuration", "revert")
+
+
+class RenderedCalls:
+    """The calls of one run. `rollout` has the settings of the step `apply`. Threads may share it.
+
+    The methods that change a machine raise errors.ConvergeError.
+    """
+
+    def __init__(
+        self,
+        inventory: model.Inventory,
+        state: states.ClusterState,
+        rollout: Mapping[str, object],
+        progress: Callable[[str, str], None],
+    ) -> None:
+        self._machines = {machine.name: machine for machine in inventory.machines}
+        self._state, self._rollout, self._progress = state, rollout, progress
+        self._changes = defaultdict[str, list[Call]](list)
+        self._last_calls = defaultdict[str, list[Call]](list)
+        self._lock = threading.Lock()
+        self._log: Path | None = None
+        self._is_closed = False
+        self.change_counts = Counter[str]()
+
+    def collect(self, event: events.Event) -> None:
+        """Keep a machine's calls from the first one that was held back, which can affect all later ones."""
+        if not event.rendered_call:
+            return
+        call = msgspec.json.decode(event.rendered_call, type=Call)
+        if "wait" in event.tags:
+            self._last_calls[event.host].append(call)
+        elif call.held or self._changes[event.host]:
+            self._changes[event.host].append(call)
+
+    def apply(self, name: str) -> None:
+        """Make a machine's changes, and wait for the services that restart."""
+        with self._process(name) as process:
+            self._run(process, name, [_BEGIN, *self._changes[name], _FINISH], self._rollout)
+
+    def revert(self, name: str) -> None:
+        with self._process(name) as process:
+            self._run(process, name, [_REVERT], self._rollout)
+
+    def complete(self, name: str) -> bool:
+        """Run the tasks that have waited for all machines. Return whether the machine matches its record."""
+        record = records.read(self._state, name)
+        with self._process(name) as process:
+            self._run(process, name, [_BEGIN, *self._last_calls[name]], None)
+            return record is not None and not records.ask_for_drift(record, process)
+
+    def close(self) -> None:
+        """Make no further call, not even in a thread that an interrupt has left behind."""
+        self._is_closed = True
+
+    @contextlib.contextmanager
+    def _process(self, name: str) -> Iterator[programs.Process]:
+        try:
+            with programs.start(self._machines[name], self._state.known_hosts, _CALL_SECONDS) as process:
+                yield process
+        except ssh.Unreachable as error:
+            output = {"msg": error.cause}
+            self._report(
+                events.Event(event="result", host=name, task="Connect", status="unreachable", output=output)
+            )
+
+    def _run(
+        self,
+        process: programs.Process,
+        name: str,
+        calls: Sequence[Call],
+        rollout: Mapping[str, object] | None,
+    ) -> None:
+        changed_units = set[str]()
+        for call in calls:
+            if self._is_closed:
+                raise errors.ConvergeError(f"{name}: the rollout was interrupted")
+            params = call.params | {
+                "rollout": rollout and {**rollout, "address": self._machines[name].address}
+            }
+            if call.programs[-1] == "unit":
+                params["changed"] = params["name"] in changed_units
+            self._progress(name, call.task)
+            started_at = time.monotonic()
+            result = process.call(call.programs, params)
+            status = "failed" if result.get("failed") else "changed" if result["changed"] else "ok"
+            if status == "changed":
+                changed_units.add(call.held)
+            self._report(
+                events.Event(
+                    event="result",
+                    host=name,
+                    task=call.task,
+                    status=status,
+                    seconds=time.monotonic() - started_at,
+                    output={"msg": result["msg"]} if status == "failed" else {},
+                )
+            )
+
+    def _report(self, result: events.Event) -> None:
+        """Log and count a call's result as a task's, and raise the same error if it is a failure."""
+        with self._lock:
+            self._log = log_path = self._log or run_logs.rotate_log(self._state, "rollout")
+            log_path.touch(mode=0o600)
+            with log_path.open("a", encoding="utf-8") as log:
+                ansible.log_event(log, result)
+            if result.status == "changed":
+                self.change_counts[result.host] += 1
+                self._progress(result.host, f"{CHANGED_PREFIX}{result.task}")
+        if failures := events.collect_failures([result]):
+            raise converge.error_from_failures(failures, log_path)

@@ -1,0 +1,26 @@
+"""A rollout makes the calls of some roles itself, so these roles must not decide anything else."""
+
+import pytest
+import yaml
+
+from kubeforge import resources
+from kubeforge.stages.converge import rendered_calls
+
+FILES, UNIT = "kubeforge.machine.files", "kubeforge.machine.unit"
+
+
+@pytest.mark.parametrize("unit", sorted(rendered_calls.UNITS - {"gateway-haproxy"}))
+def test_role_only_writes_files_and_restarts_its_unit_if_they_changed(unit):
+    directory = resources.path(f"roles/{unit.replace('-', '_')}/tasks")
+    steps, (configure,), run = (
+        yaml.safe_load((directory / f"{name}.yml").read_text()) for name in ("main", "configure", "run")
+    )
+    assert [step["ansible.builtin.import_tasks"] for step in steps[-2:]] == ["configure.yml", "run.yml"]
+    assert FILES in configure
+    assert all(task.keys() <= {"name", FILES, UNIT} for task in run)
+    condition = "{{ FILES is changed or python_services_installed | default({}) is changed }}"
+    conditions = {
+        task[UNIT]["name"]: task[UNIT].pop("changed") for task in run if "changed" in task.get(UNIT, ())
+    }
+    assert conditions == {unit: condition.replace("FILES", configure["register"])}
+    assert configure["register"] not in str(run)
