@@ -1,8 +1,8 @@
 """Logs in with OpenSSH, and keeps each connection for the next stage of the same command.
 
 A master is an ssh process that has logged in. Commands run through its control socket, so a run logs in to a
-machine once. A master has one borrower at a time, which keeps us below the server's MaxSessions. Ansible has
-its own masters, because they outlive the command and are shared with other KubeForge processes.
+machine once. A master has one borrower at a time, which keeps us below the server's MaxSessions. The main
+run of Ansible borrows them too. Other runs have their own masters, which outlive the command.
 """
 
 from __future__ import annotations

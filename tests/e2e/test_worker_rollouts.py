@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator
 
 import pytest
@@ -61,19 +63,36 @@ def test_setting_reaches_all_workers_from_one_playbook_run(cluster: Cluster) -> 
     cluster.kubeforge("plan", seconds=300)
 
 
+def test_broken_connection_does_not_fail_the_rollout(cluster: Cluster) -> None:
+    marker = "/run/connection-was-broken"
+    script = (
+        "for _ in $(seq 3000); do if [ -e /run/kubeforge-rollout/log.json ]; then "
+        f"kill $(pgrep -P $(systemctl show --value -p MainPID ssh)) && touch {marker}; "
+        "exit; fi; sleep 0.1; done"
+    )
+    cluster.on("w2", f"systemd-run sh -c {shlex.quote(script)}")
+    set_max_pods(cluster, 85)
+    cluster.up()
+    assert cluster.on("w2", f"ls {marker}").strip() == marker
+    assert cluster.get("node", "w2")["status"]["capacity"]["pods"] == "85"
+
+
 def test_failure_on_a_later_worker_reverts_all_workers_in_progress(cluster: Cluster) -> None:
     before = configured_max_pods(cluster)
     set_max_pods(cluster, 90, w3={"eviction_hard": {"nodefs.available": "900Ti"}})
     error = cluster.kubeforge("up", seconds=600, expect=7).stderr
     print(error)
-    assert "would evict pods" in error and "w3; fix the cause" in error and "(done: w1; untouched:" in error
-    assert configured_max_pods(cluster) == [90, *before[1:]]
+    done = re.findall(r"\(done: ([^;)]*)", error)[0].split(", ")
+    assert "would evict pods" in error and "w1" in done and "w3" not in done
+    assert configured_max_pods(cluster) == [
+        90 if name in done else old for name, old in zip(WORKERS, before, strict=True)
+    ]
 
 
 def test_killed_rollout_continues_in_the_next_run(cluster: Cluster) -> None:
     set_max_pods(cluster, 80)
     kill_at_random_step(cluster, "up", after="w3: changed: kubelet : Configure", steps=1)
-    assert "done: w1; remaining: w2, w3, w4" in cluster.kubeforge("status", expect=None).stdout
+    assert "was interrupted or is still running (done: w1" in cluster.kubeforge("status", expect=None).stdout
     print(cluster.up())
     assert {cluster.get("node", name)["status"]["capacity"]["pods"] for name in WORKERS} == {"80"}
     cluster.kubeforge("plan", seconds=300)

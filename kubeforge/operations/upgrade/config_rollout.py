@@ -28,6 +28,8 @@ from kubeforge.state import local as states
 
 REVERT = "playbooks/revert.yml"
 _API_PORT = 6443
+_MAX_AT_ONCE = 64
+"""More logins at a time would exceed a bastion's MaxStartups."""
 DRAIN = "drain"
 """Stands among the units that a machine holds back if its pods have to be evicted first."""
 
@@ -163,27 +165,17 @@ class _Rollout:
     def _complete(self, names: Collection[str], calls: rendered_calls.RenderedCalls) -> frozenset[str]:
         """Run the playbook's last tasks, and return the machines that differ from their records."""
         threads, limit = overlap.Threads(), connection.parallel_connections(self._inventory)
-        drifted_names: set[str] = set()
-        failures: list[errors.ConvergeError] = []
-
-        def complete(name: str) -> None:
-            try:
-                if not calls.complete(name):
-                    drifted_names.add(name)
-            except errors.ConvergeError as error:
-                failures.append(error)
-
+        results = {}
         for name in names:
             threads.wait_until_at_most(limit - 1)
-            threads.start(name, functools.partial(complete, name))
-        threads.wait_until_at_most(0)
-        if failures[1:]:
-            failures[
-                0
-            ].hint += f"; these machines failed too: {', '.join(error.machine for error in failures[1:])}"
-        if failures:
-            raise failures[0]
-        return frozenset(drifted_names)
+            results[name] = threads.start(name, functools.partial(calls.complete, name))
+        failed_names = [name for name, result in results.items() if result.exception()]
+        try:
+            return frozenset(name for name, result in results.items() if not result.result())
+        except errors.ConvergeError as error:
+            if failed_names[1:]:
+                error.hint += f"; {', '.join(failed_names[1:])} failed too"
+            raise
 
     def _roll_out_waves(
         self,
@@ -205,7 +197,7 @@ class _Rollout:
             units[name] <= rendered_calls.UNITS and name not in self._drains for name in workers
         )
         if is_rendered:
-            at_once = max(len(wave.machines) for wave in planned_waves)
+            at_once = min(_MAX_AT_ONCE, max(len(wave.machines) for wave in planned_waves))
             planned_waves = tuple(
                 waves.Wave(wave.kind, (name,)) for wave in planned_waves for name in wave.machines
             )

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-import queue
 import threading
 from collections.abc import Callable
+from concurrent import futures
+from typing import Any, TypeVar
+
+_Result = TypeVar("_Result")
 
 
 class Threads:
@@ -14,25 +17,22 @@ class Threads:
     """
 
     def __init__(self) -> None:
-        self._outcomes = queue.SimpleQueue[BaseException | None]()
-        self._count = 0
+        self._running: set[futures.Future[Any]] = set()
 
-    def start(self, name: str, work: Callable[[], None]) -> None:
+    def start(self, name: str, work: Callable[[], _Result]) -> futures.Future[_Result]:
+        future = futures.Future[_Result]()
+
         def run() -> None:
             try:
-                work()
+                future.set_result(work())
             except BaseException as error:
-                self._outcomes.put(error)
-            else:
-                self._outcomes.put(None)
+                future.set_exception(error)
 
-        self._count += 1
         threading.Thread(target=run, name=name, daemon=True).start()
+        self._running.add(future)
+        return future
 
     def wait_until_at_most(self, count: int) -> None:
-        """Wait until no more than `count` are running, and raise the exception of one that has failed."""
-        while self._count > count or not self._outcomes.empty():
-            error = self._outcomes.get()
-            self._count -= 1
-            if error:
-                raise error
+        """Wait until no more than `count` are running."""
+        while len(self._running) > count:
+            self._running = futures.wait(self._running, return_when=futures.FIRST_COMPLETED).not_done

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import functools
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from concurrent import futures
 
 import msgspec
 
@@ -81,16 +83,19 @@ def run(
     silent node stays Ready for a while. The context `prepare` surrounds a wave, its checks and its revert.
 
     Up to `at_once` waves of workers overlap, except those that are the first to change a unit. If one fails,
-    the others that are in progress are reverted too.
+    the others that are in progress are reverted too. Such a wave has to pass, and its nodes are checked once
+    more, before the rollout gets two batches ahead of it. A failure that is slow to show stops it there.
 
     Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
     initial_health = read_health(state)
     known_problems: set[tuple[str, str]] = set()
     outcome, threads = wave_outcomes.Outcome(waves), overlap.Threads()
+    unconfirmed = collections.deque[tuple[Wave, futures.Future[_HealthGate | None]]]()
 
-    def change_wave(wave: Wave, new_units: set[str]) -> None:
-        try:
+    def change_wave(wave: Wave, new_units: set[str]) -> _HealthGate | None:
+        """Return the wave's gate if it has passed."""
+        with contextlib.suppress(errors.ConvergeError, errors.VerifyError), outcome.recording_failure(wave):
             with (
                 prepare(wave),
                 contextlib.closing(
@@ -99,40 +104,41 @@ def run(
             ):
                 known_problems.update(gate.full_datastore_problems())
                 if outcome.stopped.is_set():
-                    return
-                try:
+                    return None
+                with outcome.recording_failure(wave, revert):
                     change(wave)
                     gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
-                except (errors.ConvergeError, errors.VerifyError) as error:
-                    outcome.fail(wave, error)
-                    if revert is not None:
-                        outcome.revert(wave, revert)
-                    raise
             outcome.completed.add(wave)
-        except (errors.ConvergeError, errors.VerifyError) as error:
-            outcome.fail(wave, error)
+            return gate
+        return None
+
+    def confirm_all_but(count: int) -> None:
+        while len(unconfirmed) > count:
+            wave, result = unconfirmed.popleft()
+            if (gate := result.result()) and gate.has_unhealthy_nodes(initial_health):
+                with contextlib.suppress(errors.VerifyError), outcome.recording_failure(wave, revert):
+                    gate.wait_until_healthy(initial_health, (), known_problems)
 
     def record_progress() -> None:
         if checks:
             unfinished.record_unfinished_rollout(state, description, checks.command, *outcome.split_names())
 
-    try:
-        for number, (wave, new_units) in enumerate(
-            _with_new_units(waves, checks.changed if checks else {}), 1
-        ):
+    with _ending_together(outcome, threads):
+        for number, (wave, new_units) in enumerate(_with_new_units(waves, checks), 1):
             overlaps = at_once > 1 and wave.kind == "workers" and not new_units
             threads.wait_until_at_most(at_once - 1 if overlaps else 0)
+            confirm_all_but(2 * at_once - 1 if overlaps else 0)
             if outcome.stopped.is_set():
                 break
             record_progress()
             progress("", f"{number} of {len(waves)}: {', '.join(wave.machines)}")
+            work = functools.partial(change_wave, wave, new_units)
             if overlaps:
-                threads.start(wave.machines[0], functools.partial(change_wave, wave, new_units))
+                unconfirmed.append((wave, threads.start(wave.machines[0], work)))
             else:
-                change_wave(wave, new_units)
+                work()
         threads.wait_until_at_most(0)
-    finally:
-        outcome.stopped.set()
+        confirm_all_but(0)
     if outcome.is_partly_changed:
         record_progress()
     else:
@@ -140,10 +146,24 @@ def run(
     outcome.raise_first_failure(description)
 
 
-def _with_new_units(
-    waves: Sequence[Wave], changed: Mapping[str, Collection[str]]
-) -> Iterator[tuple[Wave, set[str]]]:
+@contextlib.contextmanager
+def _ending_together(outcome: wave_outcomes.Outcome, threads: overlap.Threads) -> Iterator[None]:
+    """After an unexpected error, let the waves in progress revert. After an interrupt, the next run does."""
+    try:
+        yield
+    except Exception:
+        outcome.stopped.set()
+        threads.wait_until_at_most(0)
+        raise
+    except BaseException:
+        outcome.is_interrupted = True
+        outcome.stopped.set()
+        raise
+
+
+def _with_new_units(waves: Sequence[Wave], checks: Checks | None) -> Iterator[tuple[Wave, set[str]]]:
     """Yield each wave with the units that no earlier wave of its kind changes."""
+    changed = checks.changed if checks else {}
     tested_units: set[tuple[str, str]] = set()
     for wave in waves:
         units = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())}
@@ -250,7 +270,10 @@ class _HealthGate:
                 raise errors.VerifyError(message, hint=findings[0].hint)
             # On a slow machine, the checks take CPU time from the services that are starting.
             self._stopped.wait((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
-        raise errors.VerifyError("the rollout has stopped at another machine")
+        raise wave_outcomes.Cancelled("the rollout has stopped at another machine")
+
+    def has_unhealthy_nodes(self, at_start: health_gate.Health) -> bool:
+        return bool(self._node_findings(at_start, {}))
 
     def _node_findings(
         self, initial_health: health_gate.Health, stale_heartbeats: Mapping[str, str]

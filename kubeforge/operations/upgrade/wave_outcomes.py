@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 
 from kubeforge import errors
 from kubeforge.operations.upgrade.waves import Wave
+
+
+class Cancelled(errors.VerifyError):
+    """A wave's checks have ended early, because another wave has failed."""
 
 
 class Outcome:
@@ -16,18 +21,31 @@ class Outcome:
         self._waves = waves
         self.completed: set[Wave] = set()
         self.stopped = threading.Event()
+        self.is_interrupted = False
         self._failures: dict[Wave, errors.KubeforgeError] = {}
         self._restored: set[Wave] = set()
         self._revert_problems: list[str] = []
 
-    def fail(self, wave: Wave, error: errors.KubeforgeError) -> None:
-        self._failures.setdefault(wave, error)
-        self.stopped.set()
-
-    def revert(self, wave: Wave, revert_change: Callable[[Wave], None]) -> None:
+    @contextlib.contextmanager
+    def recording_failure(self, wave: Wave, revert: Callable[[Wave], None] | None = None) -> Iterator[None]:
+        """If the block fails, stop the rollout and then revert the wave. The error passes on."""
         try:
-            revert_change(wave)
-        except errors.ConvergeError as error:
+            yield
+        except (errors.ConvergeError, errors.VerifyError) as error:
+            self._failures.setdefault(wave, error)
+            self.stopped.set()
+            self.completed.discard(wave)
+            if revert and not self.is_interrupted:
+                self._revert(wave, revert)
+            raise
+        except Exception:
+            self.stopped.set()
+            raise
+
+    def _revert(self, wave: Wave, revert: Callable[[Wave], None]) -> None:
+        try:
+            revert(wave)
+        except (errors.ConvergeError, errors.VerifyError) as error:
             self._revert_problems.append(error.message)
         else:
             self._restored.add(wave)
@@ -46,10 +64,14 @@ class Outcome:
         """Raise it, if there is one, with a hint that says which machines are changed."""
         if not self._failures:
             return
-        error = next(iter(self._failures.values()))
+        (_, error), *later_failures = self._failures.items()
         # A failed step's own hint is to resume at that step, which is wrong after a revert.
         keeps_hint = isinstance(error, errors.VerifyError) or self._revert_problems or not self._restored
         hints = [error.hint] if keeps_hint and error.hint else []
+        if others := self._names(
+            {wave for wave, other in later_failures if not isinstance(other, Cancelled)}
+        ):
+            hints.append(f"{', '.join(others)} failed too")
         if problems := "; ".join(self._revert_problems):
             hints.append(f"the previous configuration did not come back either ({problems})")
         if restored := ", ".join(self._names(self._restored)):

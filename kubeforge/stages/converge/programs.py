@@ -14,7 +14,7 @@ from typing import Any
 from kubeforge import resources
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, sessions
 
 _PROTOCOL_MODULE_PATH = (
     "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils/protocol.py"
@@ -52,6 +52,8 @@ class Process:
             if text.endswith("\n") and (result := protocol.parse_result(text)) is not None:
                 return dict(result)
         code, problems = self._command.wait_for_exit()
+        if code == sessions.SSH_FAILED:
+            raise ssh.Unreachable(self._machine, "the connection broke", "try again")
         reason = problems.strip().rpartition("\n")[2] or f"exit code {code}"
         raise ssh.Unreachable(
             self._machine, f"as root: {reason}", "use ansible_user: root or allow passwordless sudo"
@@ -65,9 +67,15 @@ def start(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator
     Raises: ssh.Unreachable, also if the connection breaks within the block.
     """
     python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
-    script = shlex.join([python, "-I", "-c", _load_protocol_module().START])
+    script = (
+        f"{python} -I -c {shlex.quote(_load_protocol_module().START)}"  # It can be `/usr/bin/env python3`.
+    )
     command_line, password = connection.wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
     with ssh.connect(machine, known_hosts) as client:
         command = framing.Command(client, command_line, timeout)
         command.send(password)
         yield Process(machine.name, command)
+        # The next session on this connection must not exceed the server's MaxSessions.
+        command.send("", last=True)
+        command.stdout.read()
+        command.wait_for_exit()

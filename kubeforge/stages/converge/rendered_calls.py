@@ -5,11 +5,10 @@ The calls contain keys, so they exist only in memory.
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -93,67 +92,73 @@ class RenderedCalls:
 
     def apply(self, name: str) -> None:
         """Make a machine's changes, and wait for the services that restart."""
-        with self._process(name) as process:
-            self._run(process, name, [_BEGIN, *self._changes[name], _FINISH], self._rollout)
+        self._run(name, [_BEGIN, *self._changes[name], _FINISH], self._rollout)
 
     def revert(self, name: str) -> None:
-        with self._process(name) as process:
-            self._run(process, name, [_REVERT], self._rollout)
+        self._run(name, [_REVERT], self._rollout)
 
     def complete(self, name: str) -> bool:
         """Run the tasks that have waited for all machines. Return whether the machine matches its record."""
-        record = records.read(self._state, name)
-        with self._process(name) as process:
-            self._run(process, name, [_BEGIN, *self._last_calls[name]], None)
-            return record is not None and not records.ask_for_drift(record, process)
+        return self._run(name, [_BEGIN, *self._last_calls[name]], None, records.read(self._state, name))
 
     def close(self) -> None:
         """Make no further call, not even in a thread that an interrupt has left behind."""
         self._is_closed = True
 
-    @contextlib.contextmanager
-    def _process(self, name: str) -> Iterator[programs.Process]:
-        try:
-            with programs.start(self._machines[name], self._state.known_hosts, _CALL_SECONDS) as process:
-                yield process
-        except ssh.Unreachable as error:
-            output = {"msg": error.cause}
-            self._report(
-                events.Event(event="result", host=name, task="Connect", status="unreachable", output=output)
-            )
-
     def _run(
         self,
-        process: programs.Process,
         name: str,
         calls: Sequence[Call],
         rollout: Mapping[str, object] | None,
-    ) -> None:
-        changed_units = set[str]()
-        for call in calls:
-            if self._is_closed:
-                raise errors.ConvergeError(f"{name}: the rollout was interrupted")
-            params = call.params | {
-                "rollout": rollout and {**rollout, "address": self._machines[name].address}
-            }
-            if call.programs[-1] == "unit":
-                params["changed"] = params["name"] in changed_units
-            self._progress(name, call.task)
-            started_at = time.monotonic()
-            result = process.call(call.programs, params)
-            status = "failed" if result.get("failed") else "changed" if result["changed"] else "ok"
-            if status == "changed":
-                changed_units.add(call.held)
-            self._report(
-                events.Event(
-                    event="result",
-                    host=name,
-                    task=call.task,
-                    status=status,
-                    seconds=time.monotonic() - started_at,
-                    output={"msg": result["msg"]} if status == "failed" else {},
-                )
+        record: records.Record | None = None,
+    ) -> bool:
+        """Make the calls in one process, and return whether the machine then matches `record`.
+
+        Calls are idempotent, so one is repeated if the connection breaks.
+        """
+        machine, pending, changed_units = self._machines[name], deque(calls), set[str]()
+        settings = rollout and {**rollout, "address": machine.address}
+        for is_last_attempt in (False, True):
+            try:
+                with programs.start(machine, self._state.known_hosts, _CALL_SECONDS) as process:
+                    while pending:
+                        call = pending[0]
+                        params = call.params | {"rollout": settings}
+                        if call.programs[-1] == "unit":
+                            params["changed"] = params["name"] in changed_units
+                        if self._call(process, name, call, params):
+                            changed_units.add(call.held)
+                        pending.popleft()
+                    return record is not None and not records.ask_for_drift(record, process)
+            except ssh.Unreachable as error:
+                if is_last_attempt and pending:
+                    output = {"msg": f"{error.cause}\n{error.hint}"}
+                    self._report(
+                        events.Event(
+                            event="result",
+                            host=name,
+                            task=pending[0].task,
+                            status="unreachable",
+                            output=output,
+                        )
+                    )
+        return False
+
+    def _call(self, process: programs.Process, name: str, call: Call, params: dict[str, Any]) -> bool:
+        """Return whether the call has changed something."""
+        if self._is_closed:
+            raise errors.ConvergeError(f"{name}: the rollout was interrupted")
+        self._progress(name, call.task)
+        started_at = time.monotonic()
+        result = process.call(call.programs, params)
+        status = "failed" if result.get("failed") else "changed" if result["changed"] else "ok"
+        seconds, output = time.monotonic() - started_at, {"msg": result["msg"]} if status == "failed" else {}
+        self._report(
+            events.Event(
+                event="result", host=name, task=call.task, status=status, seconds=seconds, output=output
             )
+        )
+        return status == "changed"
 
     def _report(self, result: events.Event) -> None:
         """Log and count a call's result as a task's, and raise the same error if it is a failure."""

@@ -279,6 +279,43 @@ def test_failed_worker_reverts_those_in_progress_and_starts_no_other(operator: A
     )
 
 
+@pytest.mark.parametrize("fails_during", ["w1", "w4"], ids=["at-once", "after-it-has-passed"])
+def test_rollout_gets_at_most_two_batches_ahead_of_a_broken_worker(
+    operator: AdminHost, monkeypatch: pytest.MonkeyPatch, fails_during: str
+) -> None:
+    monkeypatch.setattr(rollout, "DEADLINE", 1.0)
+    changed: list[str] = []
+    reverted: list[Wave] = []
+    is_broken = threading.Event()
+
+    def change(wave: Wave) -> None:
+        changed.extend(wave.machines)
+        if wave.machines == (fails_during,):
+            operator.set_ready_condition("w1", "False", "container runtime is down")
+            is_broken.set()
+        elif wave.machines == ("w3",):
+            assert is_broken.wait(60)
+
+    waves = [Wave("workers", (f"w{number}",)) for number in range(1, 10)]
+    with pytest.raises(errors.VerifyError, match="w1 is not Ready"):
+        rollout.run(
+            operator.state, waves, change, ignore_progress, "the rollout", revert=reverted.append, at_once=2
+        )
+    assert waves[0] in reverted and set(changed) <= {"w1", "w2", "w3", "w4"}
+
+
+@pytest.mark.parametrize("error", [errors.ConvergeError, errors.VerifyError])
+def test_failed_revert_is_reported_with_the_first_error(operator: AdminHost, error: type[Exception]) -> None:
+    messages = iter(("kubelet exits", "the disk is full"))
+
+    def fail(_: Wave) -> None:
+        raise error(next(messages))
+
+    with pytest.raises(errors.KubeforgeError, match="kubelet exits") as raised:
+        rollout.run(operator.state, [Wave("workers", ("w1",))], fail, print, "the rollout", revert=fail)
+    assert "did not come back either (the disk is full)" in raised.value.hint
+
+
 def test_first_worker_to_change_a_unit_overlaps_with_no_other(machines: Machines) -> None:
     with pytest.raises(errors.VerifyError, match="kube-proxy on w1"):
         machines.roll_out(lambda name: machines.problems.update({name: "it is stuck"}), at_once=3)

@@ -24,3 +24,8 @@ def test_role_only_writes_files_and_restarts_its_unit_if_they_changed(unit):
     }
     assert conditions == {unit: condition.replace("FILES", configure["register"])}
     assert configure["register"] not in str(run)
+
+
+def test_no_task_is_delegated_because_shared_connections_are_chosen_by_the_inventory_name():
+    files = [resources.path("playbooks/site.yml"), *resources.path("roles").glob("*/tasks/*.yml")]
+    assert [file for file in files if "delegate_to" in file.read_text()] == []

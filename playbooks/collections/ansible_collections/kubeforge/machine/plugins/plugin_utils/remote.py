@@ -45,8 +45,6 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def arguments(self) -> dict[str, Any]:
         """Return the task's arguments, checked against `argument_spec`."""
-        # Validation makes a deep copy, which is many times slower for Ansible's tagged values.
-        self._task.args = json.loads(json.dumps(self._task.args, default=str))
         _, validated_args = self.validate_argument_spec(argument_spec=self.argument_spec)
         return dict(validated_args)
 
