@@ -22,6 +22,8 @@ from control_plane.api import memo, protobuf_encoder, schema
 MIN_REPLICAS: Final = 8
 #: Templates that may fit fewer pods than that before the remaining pods are left to the caller.
 _MAX_WASTED_TEMPLATES: Final = 2
+#: A template is filled for many pods without a pause. A typical pod has about 20 slots.
+_MAX_SLOTS: Final = 128
 
 #: The ends of the keys whose values are slots. They also match the annotations of CNI plugins.
 _STRING_KEYS: Final = (b"uid", b"resourceVersion", b"nodeName", b'"ip', b"IP", b"IPs", b"ID")
@@ -44,7 +46,8 @@ _SLOT: Final = re.compile(
     rb'|(?=....-..-..T)%b(?P<time>[0-9T:-]{19}Z)|%b[^"\\]{2,126})"'
     % (_after_any_key(_TIME_KEYS), _after_any_key(_STRING_KEYS))
 )
-_MANAGED_FIELDS_ADDRESS: Final = re.compile(rb'ip\\":\\"([0-9a-f.:]{2,45})')
+#: It matches only in a key. A string value may be next to an inlined field, which the conversion moves.
+_MANAGED_FIELDS_ADDRESS: Final = re.compile(rb'ip\\":\\"([0-9a-f.:]{2,45})\\"}":')
 
 
 class _Template:
@@ -60,8 +63,8 @@ class _Template:
         if b'"f:podIPs"' in text:
             slots += [(*match.span(1), False) for match in _MANAGED_FIELDS_ADDRESS.finditer(text)]
             slots.sort()
-        if not slots:
-            raise ValueError("the pod has no slots")
+        if not 0 < len(slots) <= _MAX_SLOTS:
+            raise ValueError("the pod has no slots or too many")
         pieces, markers, layout, offset = [], [], "", 0
         for start, end, is_time in slots:
             pieces.append(text[offset:start])

@@ -102,6 +102,8 @@ class ProtobufRenderer(representations.Renderer):
                 encoded_cache.shared_cache.put_all(convert, map(pods.__getitem__, results), results.values())
                 if pacer.is_pause_due:
                     await pacer.pause()
+            if pacer.is_pause_due:  # A template that fails also takes time.
+                await pacer.pause()
 
     def render_list_chunks(self, messages: Sequence[bytes], metadata: Object) -> Iterator[bytes]:
         """The list of ``messages`` in pieces."""

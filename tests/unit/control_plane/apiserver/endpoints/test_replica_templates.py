@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
 from control_plane.api import protobuf_replicas, protobuf_transcoder, scheme
+from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, negotiation, representations_protobuf
 from control_plane.apiserver.storage.interface import Entry
 from tests.dataset import Dataset
@@ -89,3 +91,29 @@ async def test_list_of_replicas_keeps_its_order_and_is_cached(only_field, monkey
     messages = await renderer.encode_messages(entries)
     assert messages == [transcoder(only_field)(entry.data) for entry in entries]
     assert list(map(id, await renderer.encode_messages(entries))) == list(map(id, messages))
+
+
+def test_path_that_resembles_a_managed_fields_key_is_not_swapped_with_the_config_map_name():
+    pods = list(Dataset(scale=0.002).pods())
+    for pod in pods:
+        pod["metadata"]["managedFields"] = [{"fieldsV1": {"f:podIPs": {'k:{"ip":"10.0.0.2"}': {}}}}]
+        source = {"name": "my-files", "items": [{"key": "a", "path": 'k:{"ip":"10.0.0.1"}'}]}
+        pod["spec"]["volumes"] = [{"name": "files", "configMap": source}]
+    assert count_templated_pods(pods, "") == len(pods)
+
+
+@both_forms
+def test_pods_with_very_many_slots_are_converted_one_by_one(only_field):
+    pod = {"metadata": {"annotations": {f"{number}ID": "ab" for number in range(1000)}}, "spec": {}}
+    assert count_templated_pods([pod] * 8, only_field) == 0
+
+
+async def test_other_requests_can_run_after_each_failed_template(monkeypatch):
+    pause = AsyncMock()
+    monkeypatch.setattr(encoded_cache, "shared_cache", encoded_cache.EncodedCache())
+    monkeypatch.setattr(offloading.Pacer, "is_pause_due", True)
+    monkeypatch.setattr(offloading.Pacer, "pause", pause)
+    entries = [Entry(f"{number // 8}-{number:05}", "", "", 1, b"{}", {}, {}) for number in range(80)]
+    renderer = representations_protobuf.ProtobufRenderer(PODS.gvk, PODS, negotiation.ResponseFormat())
+    await renderer.prepare_initial_events(entries)
+    assert pause.await_count >= 10
