@@ -218,6 +218,7 @@ async def pipe_hijacked_connection(
     """Connects a hijacked client connection to an upgraded backend. A broken backend aborts it."""
     # What the client sent before it closed the connection must still reach the backend.
     request.cancel_on_disconnect = False
+    raw.try_forward = source.try_write
     await pipe_both_ways(
         raw.read, raw.write, source, lambda: raw.abort() if source.is_broken else raw.close()
     )

@@ -64,6 +64,13 @@ class Upstream(protocol.ClientProtocol):
             raise ConnectionError("the backend closed the connection")
         self.transport.write(data)
 
+    def try_write(self, data: bytes) -> bool:
+        """Writes unless the connection is full or closed, and returns whether it did."""
+        if self._writing_paused or self.transport is None or self.transport.is_closing():
+            return False
+        self.transport.write(data)
+        return True
+
     async def write(self, data: bytes) -> None:
         self.put(data)
         if self._writing_paused:

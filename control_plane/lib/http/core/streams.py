@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Protocol
 
 from control_plane.lib.http.core.messages import READ_AHEAD, Disconnected
@@ -133,7 +134,16 @@ class Stream:
 class RawStream:
     """The bytes of a connection after an upgrade."""
 
-    __slots__ = ("_buffered_bytes", "_chunks", "_client", "_connection", "_eof", "_output", "_read_waiter")
+    __slots__ = (
+        "_buffered_bytes",
+        "_chunks",
+        "_client",
+        "_connection",
+        "_eof",
+        "_output",
+        "_read_waiter",
+        "try_forward",
+    )
 
     def __init__(
         self, connection: Channel, tail: bytes, output: UnsentOutput | None = None, client: str = UNNAMED
@@ -144,8 +154,13 @@ class RawStream:
         self._buffered_bytes = len(tail)
         self._eof = connection.lost
         self._read_waiter: asyncio.Future[None] | None = None
+        #: Gets the data that arrives while ``read`` waits. If it returns True, the reader is not woken.
+        self.try_forward: Callable[[bytes], bool] | None = None
 
     def feed(self, data: bytes) -> None:
+        waiter = self._read_waiter
+        if self.try_forward and waiter is not None and not waiter.done() and self.try_forward(data):
+            return
         self._chunks.append(data)
         self._buffered_bytes += len(data)
         if self._buffered_bytes > READ_AHEAD:

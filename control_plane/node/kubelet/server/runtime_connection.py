@@ -32,6 +32,13 @@ class RuntimeConnection(asyncio.Protocol):
             raise self._error
         return data
 
+    def try_write(self, data: bytes) -> bool:
+        """Writes unless the connection is full or closed, and returns whether it did."""
+        if self.paused or self.transport.is_closing():
+            return False
+        self.transport.write(data)
+        return True
+
     # -- transport callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

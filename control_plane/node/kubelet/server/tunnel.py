@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import logging
 import ssl
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 from urllib.parse import parse_qs, unquote, urlsplit
 
@@ -37,6 +38,8 @@ _DROPPED_HEADERS: Final = frozenset(
 
 class Client(Protocol):
     """The client's side of an upgraded connection."""
+
+    try_forward: Callable[[bytes], bool] | None
 
     async def read(self) -> bytes: ...
 
@@ -165,6 +168,11 @@ async def _copy_bidirectionally(
     now = asyncio.get_running_loop().time
     last_activity = now()
 
+    def try_forward_input(data: bytes) -> bool:
+        nonlocal last_activity
+        last_activity = now()
+        return runtime.try_write(data)
+
     async def copy_input() -> None:
         nonlocal last_activity
         while data := await client.read():
@@ -188,6 +196,7 @@ async def _copy_bidirectionally(
             await asyncio.sleep(max(1.0, remaining_seconds))
             remaining_seconds = idle_seconds - (now() - last_activity)
 
+    client.try_forward = try_forward_input
     tasks = [
         asyncio.ensure_future(copy_loop)
         for copy_loop in (copy_input(), copy_output(), wait_for_idle_timeout())
