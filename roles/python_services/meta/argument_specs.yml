@@ -20,3 +20,8 @@ argument_specs:
         type: list
         elements: str
         default: []
+      python_services_omitted_packages:
+        description: The bundle's packages that none of this machine's services imports.
+        type: list
+        elements: str
+        default: []

@@ -7,7 +7,7 @@ import os
 import random
 
 import pytest
-from ansible_collections.kubeforge.machine.plugins.action.runtime import pack_archive
+from ansible_collections.kubeforge.machine.plugins.action.runtime import pack_archive, split_bundle_into_parts
 from ansible_collections.kubeforge.machine.plugins.remote import runtime
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -41,3 +41,13 @@ def test_damaged_services_archive_is_reported_and_leaves_no_files(archive, tmp_p
     with pytest.raises(Failure, match=f"the services cannot be unpacked in .*{cause}"):
         runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
     assert os.listdir(tmp_path / "services") == []
+
+
+def test_omitted_package_changes_only_the_archive_of_the_dependencies(tmp_path):
+    checksums = {f"wheels/{name}-1.whl": "0" for name in ("kubeforge", "numpy", "numpy_extras")}
+    whole, smaller = (
+        split_bundle_into_parts(tmp_path, checksums, "3.11", "/opt", omitted) for omitted in ([], ["numpy"])
+    )
+    assert [path.name for path in smaller["packages"].wheels] == ["numpy_extras-1.whl"]
+    assert smaller["packages"].digest != whole["packages"].digest
+    assert smaller["services"].digest == whole["services"].digest

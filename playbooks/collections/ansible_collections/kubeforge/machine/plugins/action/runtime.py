@@ -21,7 +21,7 @@ import sys
 import tarfile
 import tempfile
 import zipfile
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from configparser import ConfigParser
 from pathlib import Path
 from typing import Any, ClassVar
@@ -146,10 +146,11 @@ def get_or_build_archive(part: Part, checksums: dict[str, str], python: str, ven
 
 
 def split_bundle_into_parts(
-    bundle: Path, checksums: dict[str, str], python: str, root: str
+    bundle: Path, checksums: dict[str, str], python: str, root: str, omitted: Collection[str] = ()
 ) -> dict[str, Part]:
     """Return the third-party packages and our services, which change independently."""
     wheels = [bundle / name for name in checksums if name.startswith("wheels/")]
+    wheels = [path for path in wheels if path.name.partition("-")[0] not in omitted]
     service_wheels = [path for path in wheels if path.name.startswith(OWN)]
     return {
         "packages": Part(
@@ -166,13 +167,14 @@ class ActionModule(RemoteAction):
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "bundle": {"type": "path", "required": True},
         "root": {"type": "path", "required": True},
+        "omitted": {"type": "list", "elements": "str", "default": []},
     }
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         bundle, root = Path(arguments["bundle"]), arguments["root"]
         manifest = json.loads((bundle / "manifest.json").read_text())
         python, checksums = manifest["target"]["python"], manifest["files"]
-        parts = split_bundle_into_parts(bundle, checksums, python, root)
+        parts = split_bundle_into_parts(bundle, checksums, python, root, arguments.get("omitted", ()))
         params = {"root": root, "python": python} | {name: part.digest for name, part in parts.items()}
         result = self.remote(params, variables)
         if not result.get("changed") or self._task.check_mode:

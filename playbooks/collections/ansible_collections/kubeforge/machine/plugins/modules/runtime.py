@@ -18,6 +18,11 @@ options:
     description: The installation directory on the machine.
     type: path
     required: true
+  omitted:
+    description: The bundle's packages that this machine does not need, as their wheels spell them.
+    type: list
+    elements: str
+    default: []
 """
 
 EXAMPLES = """
