@@ -35,6 +35,7 @@ KWOK_STAGES = (
     "pod/fast/pod-delete.yaml",
 )
 LEASE_RENEWAL_SECONDS = 10
+_TTL_BY_CLUSTER_SIZE = ((100, 0), (500, 15), (1000, 30), (2000, 60))
 _KWOK_OPTIONS = {
     "manageAllNodes": True,
     "nodeLeaseDurationSeconds": 4 * LEASE_RENEWAL_SECONDS,
@@ -93,42 +94,50 @@ class Processes:
             self.start(f"py-spy-{name}", [*command, "--function", "--rate=40", *target], signal.SIGINT)
 
 
+def _command(name: str, setup: Setup, options: argparse.Namespace) -> list[str]:
+    if setup.side == "peer":
+        return [compare.find_peer_binary(name, options.programs)]
+    # Without the variable, the API server has the default number of workers for this machine.
+    settings = ["-u", "KUBEFORGE_APISERVER_WORKERS", f"PYTHONPATH={options.source.resolve()}"]
+    return ["env", *settings, str(Path(sys.executable).with_name(name))]
+
+
 @contextlib.contextmanager
 def running(setup: Setup, options: argparse.Namespace, directory: Path) -> Iterator[Processes]:
-    """Runs a new cluster without nodes. As root, it gets its own network namespace."""
-
-    def program(name: str) -> list[str]:
-        if setup.side == "peer":
-            return [compare.find_peer_binary(name, options.programs)]
-        # Without the variable, the API server has the default number of workers for this machine.
-        settings = ["-u", "KUBEFORGE_APISERVER_WORKERS", f"PYTHONPATH={options.source.resolve()}"]
-        return ["env", *settings, str(Path(sys.executable).with_name(name))]
-
+    """Runs etcd, the API server and KWOK. As root, they get their own network namespace."""
+    program = shlex.join(_command("kube-apiserver", setup, options))
+    settings = argparse.Namespace(start="etcd", workers=0, program=program)
     with contextlib.ExitStack() as stack:
         if os.geteuid() == 0:
             stack.enter_context(cluster.isolated_namespaces())
-        settings = argparse.Namespace(start="etcd", workers=0, program=shlex.join(program("kube-apiserver")))
         with contextlib.redirect_stdout(io.StringIO()):
-            server, pids = stack.enter_context(private_server.start_server(settings))
+            # A rate-limited controller would need minutes to remove this plugin's taints from the new nodes.
+            server, pids = stack.enter_context(
+                private_server.start_server(settings, disable_admission_plugins="TaintNodesByCondition")
+            )
         stack.callback(lambda: (directory / "kube-apiserver.log").write_text(server.log))
         stack.callback(server.process.kill)  # etcd would wait for its connections.
         processes = Processes(server, directory, stack)
         processes.pids["etcd"] = pids["etcd"]
-        controller_flags = [
-            f"--service-account-private-key-file={server.folder / 'sa.key'}",
-            f"--root-ca-file={server.authority.cafile}",
-            f"--flex-volume-plugin-dir={directory / 'flex'}",
-            "--use-service-account-credentials=true",
-        ]
-        for name, flags in (("kube-controller-manager", controller_flags), ("kube-scheduler", [])):
-            common = [
-                f"--kubeconfig={server.kubeconfig(f'system:{name}', 'bench')}",
-                *(f"--kube-api-qps={setup.client_qps}", f"--kube-api-burst={setup.client_qps}"),
-                *("--leader-elect=false", "--secure-port=0"),
-            ]
-            processes.start_service(name, [*program(name), *common, *flags])
         _start_kwok(processes, setup.nodes, options)
         yield processes
+
+
+def start_controllers_and_scheduler(processes: Processes, setup: Setup, options: argparse.Namespace) -> None:
+    server = processes.server
+    controller_flags = [
+        f"--service-account-private-key-file={server.folder / 'sa.key'}",
+        f"--root-ca-file={server.authority.cafile}",
+        f"--flex-volume-plugin-dir={processes.directory / 'flex'}",
+        "--use-service-account-credentials=true",
+    ]
+    for name, flags in (("kube-controller-manager", controller_flags), ("kube-scheduler", [])):
+        common = [
+            f"--kubeconfig={server.kubeconfig(f'system:{name}', 'bench')}",
+            *(f"--kube-api-qps={setup.client_qps}", f"--kube-api-burst={setup.client_qps}"),
+            *("--leader-elect=false", "--secure-port=0"),
+        ]
+        processes.start_service(name, [*_command(name, setup, options), *common, *flags])
 
 
 def _start_kwok(processes: Processes, nodes: int, options: argparse.Namespace) -> None:
@@ -143,11 +152,14 @@ def _start_kwok(processes: Processes, nodes: int, options: argparse.Namespace) -
     processes.start_service("kwok", [*LOAD_TOOL_PREFIX, program, "--v=WARN", *flags])
 
 
-def create_nodes(server: RunningServer, numbers: range) -> None:
+def create_nodes(server: RunningServer, numbers: range, total: int) -> None:
     """Creates nodes that become Ready when KWOK reports their status."""
+    # With this annotation, the TTL controller has no backlog when the test starts.
+    ttl = next((seconds for limit, seconds in _TTL_BY_CLUSTER_SIZE if total <= limit), 300)
     nodes = []
     for number in numbers:
         node = cluster.build_node(number)
+        node["metadata"]["annotations"] = {"node.alpha.kubernetes.io/ttl": str(ttl)}
         del node["status"]["conditions"]
         nodes.append({**node, "spec": {"podCIDR": f"10.{128 + number // 256}.{number % 256}.0/24"}})
     with client.job_sender(server) as send:

@@ -16,8 +16,11 @@ from comparison.side import Failure, cpu_seconds
 from density import clusterloader, processes, slos
 from density.observer import Observer
 
+_DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 _NODE_BATCH = 500
 _HOPELESS_CALL_SECONDS = 10
+#: With this many slow writes, if they are a tenth of all so far, their p99 is not going to meet the SLO.
+_HOPELESS_SLOW_CALLS = 10
 
 
 @dataclass
@@ -56,6 +59,8 @@ def run(setup: processes.Setup, options: argparse.Namespace, directory: Path, de
         ):
             trial = _Trial(cluster, seen, result, deadline)
             trial.register_nodes(setup.nodes)
+            processes.start_controllers_and_scheduler(cluster, setup, options)
+            trial.warm_up()
             if options.profile and setup.side == "ours":
                 cluster.profile()
             trial.run_test(setup.nodes, options)
@@ -72,14 +77,23 @@ class _Trial:
     observer: Observer
     result: Result
     deadline: float
+    gives_up_early: bool = False
 
     def register_nodes(self, nodes: int) -> None:
         began = time.monotonic()
         for first in range(0, nodes, _NODE_BATCH):
             self._wait_for_nodes(first - _NODE_BATCH)
-            processes.create_nodes(self.cluster.server, range(first, min(nodes, first + _NODE_BATCH)))
+            processes.create_nodes(self.cluster.server, range(first, min(nodes, first + _NODE_BATCH)), nodes)
         self._wait_for_nodes(nodes)
         self.result.figures["Until the nodes are Ready (s)"] = time.monotonic() - began
+
+    def warm_up(self) -> None:
+        """Waits until the controllers and the scheduler can run a Deployment."""
+        admin, labels = self.cluster.server.admin, {"app": "warm-up"}
+        template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "pause"}]}}
+        spec = {"selector": {"matchLabels": labels}, "template": template}
+        admin.post(_DEPLOYMENTS, {"metadata": {"name": "warm-up"}, "spec": spec})
+        self._wait(lambda: self._count_ready_pods(_DEPLOYMENTS) > 0, "the first pod")
 
     def run_test(self, nodes: int, options: argparse.Namespace) -> None:
         cluster, figures, pods = self.cluster, self.result.figures, nodes * options.pods_per_node
@@ -87,6 +101,7 @@ class _Trial:
         metrics = self._read_metrics()
         cpu = {name: cpu_seconds(pid) for name, pid in cluster.pids.items()}
         self.observer.latencies.clear()
+        self.gives_up_early = nodes > min(options.nodes)  # The smallest size is compared even after a miss.
         loader = cluster.start("clusterloader", [*processes.LOAD_TOOL_PREFIX, *command])
 
         def wait(condition: Callable[[], bool], description: str) -> float:
@@ -94,7 +109,10 @@ class _Trial:
             return time.monotonic()
 
         began = wait(lambda: clusterloader.SATURATION_STARTED in cluster.log("clusterloader"), "the test")
-        saturated = wait(lambda: self._count_ready_pods() >= pods, "the saturation pods")
+        saturated = wait(
+            lambda: self._count_ready_pods(clusterloader.SATURATION_DEPLOYMENTS) >= pods,
+            "the saturation pods",
+        )
         if loader.poll() is None:
             figures["Pods per second (more is better)"] = pods / (saturated - began)
         memory = {name: measure.memory_mib(cluster.pids[name]) for name in processes.COMPONENTS}
@@ -144,8 +162,8 @@ class _Trial:
             raise Failure(f"/metrics returned {response.status}.")
         return response.body.decode()
 
-    def _count_ready_pods(self) -> int:
-        items = self.cluster.server.admin.get(clusterloader.SATURATION_DEPLOYMENTS).json.get("items")
+    def _count_ready_pods(self, path: str) -> int:
+        items = self.cluster.server.admin.get(path).json.get("items")
         return sum(item["status"].get("readyReplicas", 0) for item in items or ())
 
     def _wait_for_nodes(self, count: int) -> None:
@@ -158,8 +176,11 @@ class _Trial:
                 raise _Hopeless(f"nodes became NotReady while waiting for {description}")
             if max(self.observer.latencies, default=0) > _HOPELESS_CALL_SECONDS:
                 raise _Hopeless(f"a write failed or took over {_HOPELESS_CALL_SECONDS} s")
+            slow = [seconds > slos.CALL_SECONDS for seconds in self.observer.latencies]
+            if self.gives_up_early and sum(slow) >= max(_HOPELESS_SLOW_CALLS, len(slow) / 10):
+                raise _Hopeless(f"{sum(slow)} of {len(slow)} writes took over {slos.CALL_SECONDS} s")
             if condition():
                 return
             if time.monotonic() > self.deadline:
                 raise Failure(f"time ran out while waiting for {description}")
-            time.sleep(0.25)
+            time.sleep(0.5)
