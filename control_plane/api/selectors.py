@@ -171,7 +171,8 @@ class LabelSelector:
         for key, expected_value in self._equality_terms:
             if label_map.get(key) != expected_value:
                 return False
-        return all(requirement.matches(label_map) for requirement in self._other_requirements)
+        others = self._other_requirements
+        return not others or all(requirement.matches(label_map) for requirement in others)
 
     @property
     def is_empty(self) -> bool:

@@ -31,7 +31,7 @@ from control_plane.client.rest import Client
 OWNER_INDEX = "controllerUID"
 #: Pod creations or deletions in flight for one owner. Our clients have no rate limit, and more would only
 #: wait in the API server, each on its own connection and ahead of other clients' requests.
-MAX_CONCURRENT_REQUESTS = 16
+MAX_CONCURRENT_REQUESTS = 8
 
 
 def index_by_controller(pod: Mapping[str, Any]) -> Iterable[str]:
@@ -67,6 +67,8 @@ def seconds_until_next_available(
 
     Source: FindMinNextPodAvailabilityCheck.
     """
+    if not min_ready_seconds:
+        return None
     wait_times = (
         min_ready_seconds - (now - parse_time(str(condition["lastTransitionTime"]))).total_seconds()
         for pod in pods

@@ -35,8 +35,8 @@ from control_plane.scheduler.volume_binder import VolumeBinder, VolumesNotBound
 
 log = logging.getLogger(__name__)
 
-#: The maximum number of concurrent bindings.
-_MAX_CONCURRENT_BINDS = 64
+#: The maximum number of concurrent bindings. On a busy API server, more only add to every client's latency.
+_MAX_CONCURRENT_BINDS = 16
 #: The plugin recorded for a pod that was rejected because the cluster has no nodes.
 _AFTER_NODE_ADDED = frozenset({"NodeName"})
 

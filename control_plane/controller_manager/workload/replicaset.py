@@ -54,7 +54,7 @@ MAX_PODS_PER_SYNC = 500
 STATUS_BATCH_PERIOD = 0.1
 #: Each update reads all pods of the set, so the period grows with the number of starting pods, up to this.
 MAX_STATUS_BATCH_PERIOD = 1.0
-_BATCH_SECONDS_PER_STARTING_POD = 0.002
+_BATCH_SECONDS_PER_STARTING_POD = 0.005
 
 
 class ReplicaSetController:
@@ -230,11 +230,13 @@ def replica_set_status(
         {"matchLabels": ((spec.get("template") or {}).get("metadata") or {}).get("labels") or {}}
     )
     min_ready = int(spec.get("minReadySeconds") or 0)
+    ready = [pod for pod in active if is_pod_ready(pod)]
+    available = [pod for pod in ready if is_pod_available(pod, min_ready, now)] if min_ready else ready
     status: v1.ReplicaSetStatus = {
         "replicas": len(active),
         "fullyLabeledReplicas": sum(template_labels.matches(labels_of(pod)) for pod in active),
-        "readyReplicas": sum(is_pod_ready(pod) for pod in active),
-        "availableReplicas": sum(is_pod_available(pod, min_ready, now) for pod in active),
+        "readyReplicas": len(ready),
+        "availableReplicas": len(available),
         "terminatingReplicas": terminating,
         "observedGeneration": metadata(current).get("generation", 0),
     }

@@ -146,9 +146,9 @@ async def test_replica_set_limits_its_concurrent_pod_requests(verb, monkeypatch)
     async with world.running(replica_set_controller):
         for replicas in (100, 0):
             await world.change(REPLICA_SETS, "web", {"spec": {"replicas": replicas}})
-            for _ in range(15):
+            for _ in range(25):
                 await world.clock.advance(1)
-    assert (started.total(), max(started.values())) == (100, 16)
+    assert (started.total(), max(started.values())) == (100, 8)
 
 
 async def test_growing_cluster_changes_a_nodes_ttl_with_its_next_update():

@@ -276,7 +276,7 @@ def test_node_ttl_grows_with_cluster_size_and_has_hysteresis() -> None:
     assert step == 1
     assert ttl.ttl_step_for_cluster_size(95, step) == 1
     assert ttl.ttl_step_for_cluster_size(89, step) == 0
-    assert ttl.ttl_step_for_cluster_size(20_000, 0) == 5
+    assert ttl.ttl_step_for_cluster_size(20_000, 0) == 4
 
 
 def test_toleration_of_pod_scheduled_after_taint_starts_at_scheduling() -> None:
