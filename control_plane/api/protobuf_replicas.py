@@ -51,7 +51,7 @@ _MANAGED_FIELDS_ADDRESS: Final = re.compile(rb'ip\\":\\"([0-9a-f.:]{2,45})\\"}":
 
 
 class _Template:
-    """Converts the pods whose JSON starts like `text`. `convert` must keep the order of the fields.
+    """Converts the pods whose JSON starts like `text`.
 
     Raises: ValueError if the slots cannot be traced through the conversion.
     """
@@ -68,7 +68,7 @@ class _Template:
         pieces, markers, layout, offset = [], [], "", 0
         for start, end, is_time in slots:
             pieces.append(text[offset:start])
-            markers.append(_MARKER_TIME if is_time else _MARKER * (end - start))
+            markers.append(_MARKER_TIME if is_time else _string_marker(len(markers), end - start))
             layout += f"{start - offset}x{end - start}s"
             offset = end
         self._slots = struct.Struct(layout)
@@ -94,6 +94,11 @@ class _Template:
         for index in self._time_slots:
             columns[index] = tuple(map(_encode_time, columns[index]))
         return fits, list(_join_rows(self._message_pieces, columns))
+
+
+def _string_marker(number: int, length: int) -> bytes:
+    """A marker has its slot's number, so that a conversion which moves a field is noticed."""
+    return (2 * _MARKER + b"%02x" % number).ljust(length, b"-")[:length]
 
 
 def _split_at_markers(message: bytes, markers: Sequence[bytes]) -> list[bytes]:

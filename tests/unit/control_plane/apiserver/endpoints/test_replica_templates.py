@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from typing import Any
 from unittest.mock import AsyncMock
@@ -117,3 +118,11 @@ async def test_other_requests_can_run_after_each_failed_template(monkeypatch):
     renderer = representations_protobuf.ProtobufRenderer(PODS.gvk, PODS, negotiation.ResponseFormat())
     await renderer.prepare_initial_events(entries)
     assert pause.await_count >= 10
+
+
+def test_template_is_not_used_if_the_conversion_reorders_its_slots():
+    def convert(text):
+        return " ".join(reversed(json.loads(text).values())).encode()
+
+    pods = {n: b'{"uid":"first-%d","volumeID":"other-%d"}' % (n, n) for n in range(10)}
+    assert list(protobuf_replicas.transcode_replicas(pods, convert, metadata_only=False)) == []
