@@ -120,6 +120,7 @@ class _Trial:
         cpu = {name: cpu_seconds(pid) - cpu[name] for name, pid in cluster.pids.items()}
         self._record_calls(slos.calls_between(metrics, self._read_metrics()))
         self._record_startup()
+        figures["Errors in KWOK's log"] = cluster.log("kwok").count('"level":"ERROR"')
         for title, values in (("CPU of {} (s)", cpu), ("RSS of {} (MiB)", memory)):
             figures |= {title.format(name): value for name, value in sorted(values.items())}
             figures[title.format("the control plane")] = sum(values[name] for name in processes.COMPONENTS)
