@@ -26,7 +26,9 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import PODS
 from control_plane.client.events import EventRecorder
+from control_plane.client.request_slots import release_if_slow
 from control_plane.client.rest import Client
+from control_plane.lib.clock import Clock, RealClock
 
 OWNER_INDEX = "controllerUID"
 #: Pod creations or deletions in flight for one owner. Our clients have no rate limit, and more would only
@@ -165,12 +167,12 @@ def is_namespace_terminating(error: StatusError) -> bool:
     return any(cause.get("reason") == "NamespaceTerminating" for cause in causes)
 
 
-async def run_batch(indexes: range, action: Callable[[int], Awaitable[object]]) -> None:
+async def run_batch(indexes: range, action: Callable[[int], Awaitable[object]], clock: Clock) -> None:
     """Runs ``action`` for every index, ``MAX_CONCURRENT_REQUESTS`` at a time, and raises the first error."""
     slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     async def run_action(index: int) -> None:
-        async with slots:
+        async with slots, release_if_slow(slots, clock):
             await action(index)
 
     for result in await asyncio.gather(*map(run_action, indexes), return_exceptions=True):
@@ -179,7 +181,11 @@ async def run_batch(indexes: range, action: Callable[[int], Awaitable[object]]) 
 
 
 async def slow_start_batch(
-    count: int, action: Callable[[int], Awaitable[object]], first_batch: int = 1
+    count: int,
+    action: Callable[[int], Awaitable[object]],
+    first_batch: int = 1,
+    *,
+    clock: Clock | None = None,
 ) -> None:
     """Runs ``action(0..count-1)`` in batches that double while all succeed.
 
@@ -188,6 +194,6 @@ async def slow_start_batch(
     """
     completed_count, size = 0, min(count, first_batch)
     while size > 0:
-        await run_batch(range(completed_count, completed_count + size), action)
+        await run_batch(range(completed_count, completed_count + size), action, clock or RealClock())
         completed_count += size
         size = min(2 * size, count - completed_count)

@@ -2,7 +2,7 @@
 
 A pod is assumed on its node as soon as the node is chosen, so that the next decision accounts for it. A
 failed binding removes it again. A binding releases its concurrency slot while it waits for volumes, devices
-or permit plugins.
+or permit plugins, and during a slow request.
 
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (assume, bindingCycle, handleSchedulingFailure).
 """
@@ -15,6 +15,7 @@ import time
 from collections.abc import Awaitable, Mapping, Sequence
 
 from control_plane.api.errors import StatusError, is_conflict
+from control_plane.client.request_slots import release_if_slow
 from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
@@ -199,9 +200,10 @@ class Binder:
         try:
             if decision.plan or decision.devices or self._permit_plugins.get(info.scheduler_name):
                 await self._wait_for_pre_bind(info, decision)
-            if not (self._extenders and await self._extenders.bind(info, node)):
-                with ExtensionPoint("Bind", info.scheduler_name):
-                    await self.pod_writer.bind_pod(info, node)
+            async with release_if_slow(self.bind_semaphore, self._clock):
+                if not (self._extenders and await self._extenders.bind(info, node)):
+                    with ExtensionPoint("Bind", info.scheduler_name):
+                        await self.pod_writer.bind_pod(info, node)
         except _BINDING_ERRORS as error:
             if decision.devices is not None:
                 await self._device_binder.unreserve(decision.devices, info)
@@ -240,7 +242,8 @@ class Binder:
             return  # Another scheduler may have bound the pod, whose condition is then true.
         reason = UNSCHEDULABLE if isinstance(error, NotPermitted) else SCHEDULER_ERROR
         try:
-            await self.pod_writer.report_unschedulable(info, reason, message)
+            async with release_if_slow(self.bind_semaphore, self._clock):
+                await self.pod_writer.report_unschedulable(info, reason, message)
         except (StatusError, Unavailable) as failure:
             log.warning("pod %s/%s: %s", info.namespace, info.name, failure)
 
@@ -265,15 +268,17 @@ class Binder:
             }:
                 args = self._profiles[info.scheduler_name].arguments.dynamic_resources
                 await self._device_binder.deallocate_unused_claim(info, self.table, args)
-            if decision.preempted is not None:
-                await self._preempt(info, decision.preempted)
-            if evicted is not None and not await evicted:
-                plugins = frozenset()
+            async with release_if_slow(self.bind_semaphore, self._clock):
+                if decision.preempted is not None:
+                    await self._preempt(info, decision.preempted)
+                if evicted is not None and not await evicted:
+                    plugins = frozenset()
         except (StatusError, Unavailable) as error:
             log.warning("pod %s/%s: cannot preempt its victims: %s", info.namespace, info.name, error)
             plugins = frozenset()
         try:
-            await self.pod_writer.report_unschedulable(info, decision.reason, decision.message)
+            async with release_if_slow(self.bind_semaphore, self._clock):
+                await self.pod_writer.report_unschedulable(info, decision.reason, decision.message)
         except (StatusError, Unavailable) as error:
             log.warning("pod %s/%s: %s", info.namespace, info.name, error)
             # Retry after a backoff so that the condition gets written.

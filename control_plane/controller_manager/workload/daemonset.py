@@ -77,7 +77,7 @@ class DaemonSetController:
             context.client, self._daemon_set_informer, self._revision_informer, KIND
         )
         self._pod_batches = PodBatches(
-            PodControl(context.client, self._recorder), self._expectations, self._pod_informer
+            PodControl(context.client, self._recorder), self._expectations, self._pod_informer, context.clock
         )
         self._ref_manager = Ownership(context.client, KIND, self._daemon_set_informer, self._pod_informer)
         self._daemon_set_informer.add_handler(

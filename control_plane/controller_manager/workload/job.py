@@ -72,7 +72,7 @@ class JobController:
         self._job_informer: Informer[v1.Job] = context.informers.informer(JOBS)
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pod_batches = PodBatches(
-            PodControl(context.client, self._recorder), self._expectations, self._pod_informer
+            PodControl(context.client, self._recorder), self._expectations, self._pod_informer, context.clock
         )
         self._ref_manager = Ownership(
             context.client, KIND, self._job_informer, self._pod_informer, finalizer=job_pods.FINALIZER

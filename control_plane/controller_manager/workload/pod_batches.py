@@ -19,6 +19,7 @@ from control_plane.controller_manager.pods import (
     run_batch,
     slow_start_batch,
 )
+from control_plane.lib.clock import Clock, RealClock
 
 
 class PodBatches:
@@ -28,11 +29,16 @@ class PodBatches:
     """
 
     def __init__(
-        self, control: PodControl, expectations: Expectations[ObjectKey], pods: Informer[v1.Pod]
+        self,
+        control: PodControl,
+        expectations: Expectations[ObjectKey],
+        pods: Informer[v1.Pod],
+        clock: Clock | None = None,
     ) -> None:
         self._pod_control = control
         self._expectations = expectations
         self._pod_informer = pods
+        self._clock = clock or RealClock()
 
     async def apply(
         self,
@@ -52,7 +58,9 @@ class PodBatches:
         try:
             await self._create_pods(owner, create, on_created)
         finally:
-            deletions = run_batch(range(len(delete)), lambda index: self._delete_pod(owner, delete[index]))
+            deletions = run_batch(
+                range(len(delete)), lambda index: self._delete_pod(owner, delete[index]), self._clock
+            )
             (error,) = await asyncio.gather(deletions, return_exceptions=True)
         if error is not None:
             raise error
@@ -77,7 +85,7 @@ class PodBatches:
                 on_created(created_pod)
 
         try:
-            await slow_start_batch(len(pods), create_pod)
+            await slow_start_batch(len(pods), create_pod, clock=self._clock)
         finally:
             for _ in range(len(pods) - attempted_count):
                 self._expectations.creation_observed(key)

@@ -78,7 +78,7 @@ class ReplicaSetController:
         self._replica_set_informer: Informer[v1.ReplicaSet] = context.informers.informer(resource)
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pod_batches = PodBatches(
-            PodControl(context.client, recorder), self._expectations, self._pod_informer
+            PodControl(context.client, recorder), self._expectations, self._pod_informer, context.clock
         )
         self._ref_manager = Ownership(
             context.client, self._kind, self._replica_set_informer, self._pod_informer, self._pod_selector

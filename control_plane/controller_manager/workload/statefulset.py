@@ -203,7 +203,7 @@ class StatefulSetController:
                 if not await action(number):
                     return False
             return True
-        await slow_start_batch(count, action)
+        await slow_start_batch(count, action, clock=self._clock)
         return True
 
     def _first_unhealthy_pod(

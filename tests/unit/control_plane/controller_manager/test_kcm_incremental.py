@@ -132,21 +132,22 @@ async def test_bindings_and_status_updates_do_not_interrupt_replica_set_status_b
 
 
 @pytest.mark.parametrize("verb", ["create", "delete"])
-async def test_replica_set_limits_its_concurrent_pod_requests(verb, monkeypatch):
+@pytest.mark.parametrize("seconds", [0.5, pytest.param(10, id="slow-webhook")])
+async def test_replica_set_limits_its_concurrent_pod_requests(verb, seconds, monkeypatch):
     world, started = world_with_replica_set(100), Counter()
     send = getattr(world, verb)
 
     async def send_slowly(resource, *arguments, **options):
         if resource == PODS:
             started[world.clock.monotonic()] += 1
-            await world.clock.sleep(1)
+            await world.clock.sleep(seconds)
         return await send(resource, *arguments, **options)
 
     monkeypatch.setattr(world, verb, send_slowly)
     async with world.running(replica_set_controller):
         for replicas in (100, 0):
             await world.change(REPLICA_SETS, "web", {"spec": {"replicas": replicas}})
-            for _ in range(25):
+            for _ in range(90):
                 await world.clock.advance(1)
     assert (started.total(), max(started.values())) == (100, 8)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from control_plane.api.errors import internal_error
 from control_plane.api.meta import get_condition
 from control_plane.api.resources import POD_GROUPS, PODS
@@ -184,3 +186,28 @@ async def test_topology_labels_of_a_binding_retry_only_the_pods_that_they_can_he
         await cluster.clock.advance(15)
         assert await cluster.scheduled_node("follower") == "n1"
     assert [reason for name, reason, _ in cluster.events if name == "large"] == ["FailedScheduling"]
+
+
+@pytest.mark.parametrize(("verb", "cpu"), [("create", "1m"), ("patch", "100")])
+async def test_slow_webhook_in_one_namespace_does_not_stop_scheduling(verb, cpu, monkeypatch):
+    cluster = Cluster()
+    for name in ("n1", "n2", "n3"):
+        cluster.node(name)
+    send = getattr(cluster, verb)
+
+    async def send_slowly(*arguments, **options):
+        if "slow" in arguments:
+            await cluster.clock.sleep(30)
+        return await send(*arguments, **options)
+
+    monkeypatch.setattr(cluster, verb, send_slowly)
+    async with running_scheduler(cluster) as scheduler:
+        free_slots = scheduler._binder.bind_semaphore._value
+        for number in range(20):
+            cluster.pod(f"p{number}", cpu=cpu, namespace="slow")
+        await cluster.scheduled_node("p0", "slow")
+        cluster.pod("other", cpu="1m")
+        await cluster.clock.advance(2)
+        assert await cluster.scheduled_node("other")
+        await cluster.clock.advance(40)
+        assert scheduler._binder.bind_semaphore._value == free_slots
