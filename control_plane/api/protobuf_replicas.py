@@ -66,9 +66,9 @@ class _Template:
         if not 0 < len(slots) <= _MAX_SLOTS:
             raise ValueError("the pod has no slots or too many")
         pieces, markers, layout, offset = [], [], "", 0
-        for start, end, is_time in slots:
+        for number, (start, end, is_time) in enumerate(slots):
             pieces.append(text[offset:start])
-            markers.append(_MARKER_TIME if is_time else _string_marker(len(markers), end - start))
+            markers.append(_MARKER_TIME if is_time else _string_marker(number, end - start))
             layout += f"{start - offset}x{end - start}s"
             offset = end
         self._slots = struct.Struct(layout)

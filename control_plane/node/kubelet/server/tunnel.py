@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import logging
 import ssl
-from collections.abc import Callable
 from typing import Any, Final, Protocol
 from urllib.parse import parse_qs, unquote, urlsplit
 
@@ -22,6 +21,7 @@ import msgspec
 
 from control_plane.api.errors import StatusError, bad_request
 from control_plane.lib import sockets
+from control_plane.lib.http.core.streams import RawStream
 from control_plane.lib.http.server import REQUEST_TIMEOUT as REQUEST_TIMEOUT
 from control_plane.lib.http.server import Request
 from control_plane.node.kubelet import limits
@@ -38,8 +38,6 @@ _DROPPED_HEADERS: Final = frozenset(
 
 class Client(Protocol):
     """The client's side of an upgraded connection."""
-
-    try_forward: Callable[[bytes], bool] | None
 
     async def read(self) -> bytes: ...
 
@@ -196,7 +194,8 @@ async def _copy_bidirectionally(
             await asyncio.sleep(max(1.0, remaining_seconds))
             remaining_seconds = idle_seconds - (now() - last_activity)
 
-    client.try_forward = try_forward_input
+    if isinstance(client, RawStream):
+        client.try_forward = try_forward_input
     tasks = [
         asyncio.ensure_future(copy_loop)
         for copy_loop in (copy_input(), copy_output(), wait_for_idle_timeout())
