@@ -175,6 +175,11 @@ class Members:
         await asyncio.gather(*tasks, return_exceptions=True)
         await asyncio.gather(*(member.close() for member in self._members))
 
+    @property
+    def has_first_connection(self) -> bool:
+        """Whether calls still use the connection of the start, so that etcd cannot have been restored."""
+        return self.current is self._members[0] and self.current.channel.has_first_connection
+
     # -- calls
 
     async def call(

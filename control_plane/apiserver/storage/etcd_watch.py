@@ -40,7 +40,8 @@ async def watch(
 ) -> AsyncIterator[Sequence[BackendEvent]]:
     """Yields batches of changes. Before each stream, ``confirm`` checks that the history is intact.
 
-    With ``announce_resume``, an empty batch precedes each resumed stream.
+    With ``announce_resume``, an empty batch precedes each resumed stream. It also precedes the first one
+    after a lost connection, because the caller may have listed the data before that.
 
     Raises:
         RevisionCompacted: changes from ``start`` on were compacted, or an older backup was restored.
@@ -50,9 +51,9 @@ async def watch(
     while True:
         try:
             await confirm(start)
-            if is_resuming:
+            if announce_resume and (is_resuming or not members.has_first_connection):
                 yield ()
-            is_resuming = announce_resume
+            is_resuming = True
             async with contextlib.aclosing(_stream_events(members, start)) as stream:
                 async for batch in stream:
                     start = _next_revision(start, batch)

@@ -180,6 +180,13 @@ class Channel:
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._next_deadline = math.inf
         self._closed = False
+        self._connection_count = 0
+
+    @property
+    def has_first_connection(self) -> bool:
+        """Whether the next call reaches the same server process as all earlier ones."""
+        connection = self._connection
+        return self._connection_count == 1 and connection is not None and connection.accepts_new_calls
 
     def unary(
         self, method: str, message: bytes, timeout: float, metadata: Metadata = (), *, max_size: int = 0
@@ -281,6 +288,7 @@ class Channel:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 self._connection = await self._open_connection()
                 self._open_connections.add(self._connection)
+                self._connection_count += 1
         except (OSError, ssl.SSLError) as problem:
             reason = str(problem) or type(problem).__name__
             error = RpcError(Code.UNAVAILABLE, f"cannot connect to {self._http_authority}: {reason}")

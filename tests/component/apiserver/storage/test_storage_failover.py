@@ -406,14 +406,22 @@ async def test_store_reloads_after_etcd_restore_resets_revisions(etcd_cluster: A
         assert store.peek("pods", "default", "new") == entry
 
 
-async def test_store_reloads_after_etcd_restore_whose_revision_has_caught_up(etcd_cluster: Any) -> None:
+@pytest.mark.parametrize("is_watching", [False, True], ids=["before-the-first-stream", "during-a-stream"])
+async def test_store_reloads_after_etcd_restore_whose_revision_has_caught_up(
+    etcd_cluster: Any, is_watching: bool
+) -> None:
     async def write_restored_data() -> None:
         async with running_store(etcd_cluster) as other_store:
             for name in ("restored", "new1", "new2", "new3"):
                 await other_store.create("pods", "default", name, pod(name))
 
+    async with running_store(etcd_cluster) as earlier_store:
+        await earlier_store.create("pods", "default", "lost", pod("lost"))
     async with running_store(etcd_cluster) as store:
-        await store.create("pods", "default", "lost", pod("lost"))
+        if is_watching:
+            async with running_store(etcd_cluster) as other_store:
+                await other_store.create("pods", "default", "seen", pod("seen"))
+            await store.wait_until_fresh()
         watch = store.watch("pods")
         # Nothing is awaited until the new data is written, so this store cannot see the lower revision.
         etcd_cluster.kill()
