@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ipaddress
 from collections.abc import Mapping
 from pathlib import Path
@@ -84,7 +85,7 @@ class Migration(msgspec.Struct, frozen=True, kw_only=True):
     other: Mapping[str, str]
 
 
-class Inventory(msgspec.Struct, frozen=True, kw_only=True):
+class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The cluster's settings and machines.
 
     `others` are ignored hosts in unrelated groups. `counts` has the pool sizes as written, before any scaling
@@ -115,8 +116,16 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         migration = self.migration
         return migration.other if migration and migration.kind == kind and migration.phase != "remove" else {}
 
+    @functools.cached_property
+    def _machines_by_group(self) -> dict[str, tuple[Machine, ...]]:
+        groups: dict[str, list[Machine]] = {}
+        for machine in self.machines:
+            for group in set(machine.groups):
+                groups.setdefault(group, []).append(machine)
+        return {group: tuple(machines) for group, machines in groups.items()}
+
     def machines_in_group(self, name: str) -> tuple[Machine, ...]:
-        return tuple(machine for machine in self.machines if name in machine.groups)
+        return self._machines_by_group.get(name, ())
 
     def find_machine(self, name: str) -> Machine | None:
         return next((machine for machine in self.machines if machine.name == name), None)
@@ -125,7 +134,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     def control_plane(self) -> tuple[Machine, ...]:
         return self.machines_in_group("control_plane")
 
-    @property
+    @functools.cached_property
     def workers(self) -> tuple[Machine, ...]:
         return tuple(
             machine for machine in self.machines_in_group("workers") if "control_plane" not in machine.groups

@@ -15,8 +15,6 @@ from kubeforge.config import families, network_plugins
 from kubeforge.inventory import clouds, model
 from kubeforge.stages.preflight import facts, host_network
 
-_OWN_ROUTE_PROTOCOLS = ("157", "158")
-"""They mark the routes of kube-network and kube-proxy."""
 _CALICO_ROUTE_PROTOCOLS = ("bird", "80")
 _MIN_PREFIX_LENGTH = 7
 """Shorter routes are parts of a default route, such as the 0.0.0.0/1 of a VPN."""
@@ -44,10 +42,8 @@ def find(
 ) -> tuple[list[str], list[str]]:
     """Return errors and warnings. An installed cluster gets no errors, so that it can still be managed."""
     settings = inventory.settings
-    uses = list(_inventory_uses(inventory))
-    for machine in inventory.machines:
-        if machine.name in facts_by_name:
-            uses += _machine_uses(inventory, machine.name, facts_by_name[machine.name].host, is_installed)
+    names = [machine.name for machine in inventory.machines if machine.name in facts_by_name]
+    uses = _all_uses(inventory, {name: facts_by_name[name] for name in names}, is_installed)
     cidrs = {"pod_cidr": settings.pod_cidr, "service_cidr": settings.service_cidr}
     taken = [use.network for use in uses] + list(_planned_networks(inventory))
     if settings.network.plugin == network_plugins.NONE:
@@ -87,9 +83,7 @@ def service_range_errors(
     new: families.Networks,
 ) -> Iterator[str]:
     """Yield what a running cluster could no longer reach with the `new` Service CIDR."""
-    uses = list(_inventory_uses(inventory))
-    for name, machine_facts in facts_by_name.items():
-        uses += _machine_uses(inventory, name, machine_facts.host, is_installed=True)
+    uses = _all_uses(inventory, facts_by_name, is_installed=True)
     for cidr in new.all_networks:
         overlaps = [
             use
@@ -106,9 +100,7 @@ def new_pod_cidr_errors(
     inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], running: Sequence[families.Network]
 ) -> Iterator[str]:
     """Yield what an installed cluster reaches now, and would no longer reach with the new `pod_cidr`."""
-    uses = list(_inventory_uses(inventory))
-    for name, machine_facts in facts_by_name.items():
-        uses += _machine_uses(inventory, name, machine_facts.host, is_installed=True)
+    uses = _all_uses(inventory, facts_by_name, is_installed=True)
     networks = inventory.settings.pod_cidr
     taken = [*(use.network for use in uses), *_planned_networks(inventory), *running]
     for cidr in networks.all_networks:
@@ -152,8 +144,31 @@ def _parse(text: str) -> families.Network | None:
         return None
 
 
+def _all_uses(
+    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], is_installed: bool
+) -> list[_Use]:
+    node_addresses = {address for node in inventory.cluster for address in (node.address, node.second)}
+    # Every node may have a route to every other one, so equal routes are examined only once.
+    routes = {route for machine_facts in facts_by_name.values() for route in machine_facts.host.routes}
+    outside_routes = {
+        route: network
+        for route in routes
+        if (network := _parse(route.destination))
+        and network.prefixlen >= _MIN_PREFIX_LENGTH
+        and not _is_cluster_route(inventory, route, network, node_addresses, is_installed)
+    }
+    uses = list(_inventory_uses(inventory))
+    for name, machine_facts in facts_by_name.items():
+        uses += _machine_uses(inventory, name, machine_facts.host, outside_routes, is_installed)
+    return uses
+
+
 def _machine_uses(
-    inventory: model.Inventory, name: str, host: host_network.HostNetwork, is_installed: bool
+    inventory: model.Inventory,
+    name: str,
+    host: host_network.HostNetwork,
+    outside_routes: Mapping[host_network.Route, families.Network],
+    is_installed: bool,
 ) -> Iterator[_Use]:
     attached = set()
     for interface, address in host.addresses:
@@ -161,13 +176,7 @@ def _machine_uses(
             attached.add(network)
             yield _Use(name, network, f"the network {network} of {interface}")
     for route in host.routes:
-        network = _parse(route.destination)
-        if (
-            network
-            and network.prefixlen >= _MIN_PREFIX_LENGTH
-            and network not in attached
-            and not _is_cluster_route(inventory, route, network, is_installed)
-        ):
+        if route in outside_routes and (network := outside_routes[route]) not in attached:
             via = f" via {route.gateway or route.interface}" if route.gateway or route.interface else ""
             yield _Use(name, network, f"the route to {network}{via}", route)
     for address in host.name_servers:
@@ -178,16 +187,20 @@ def _machine_uses(
 
 
 def _is_cluster_route(
-    inventory: model.Inventory, route: host_network.Route, network: families.Network, is_installed: bool
+    inventory: model.Inventory,
+    route: host_network.Route,
+    network: families.Network,
+    node_addresses: set[str],
+    is_installed: bool,
 ) -> bool:
     """Return whether a route leads to the cluster's own pods or Services."""
-    if route.protocol in _OWN_ROUTE_PROTOCOLS or host_network.is_pod_interface(route.interface):
+    if route.protocol in host_network.OWN_ROUTE_PROTOCOLS or host_network.is_pod_interface(route.interface):
         return True
     settings = inventory.settings
     cidrs = (*settings.pod_cidr.all_networks, *settings.service_cidr.all_networks)
     if not any(network[0] in cidr and network[-1] in cidr for cidr in cidrs):
         return False
-    if route.gateway and any(route.gateway in (node.address, node.second) for node in inventory.cluster):
+    if route.gateway and route.gateway in node_addresses:
         return True
     # flannel and Cilium do not mark their routes, and not all of a node's addresses are in the inventory.
     node_prefix = settings.node_cidr_mask_size if network.version == 4 else settings.node_cidr_mask_size_ipv6

@@ -8,11 +8,14 @@ import msgspec
 
 MAX_ROUTES = 5000
 """How many routes of each IP family are read. A router may have a million."""
+OWN_ROUTE_PROTOCOLS = ("157", "158")
+"""They mark the routes of kube-network and kube-proxy, which are not read: there is one for each node."""
 SCRIPT = rf"""
 ip -o link show 2>/dev/null | awk '{{sub("[@:].*", "", $2); print "link=" $2, $5}}'
 ip -o addr show 2>/dev/null | awk '{{print "link_address=" $2, $4}}'
 for family in -4 -6; do
-  ip -o $family route show table all 2>/dev/null | grep -Ev '^(local|broadcast|multicast|anycast|throw) ' |
+  ip -o $family route show table all 2>/dev/null |
+    grep -Ev '^(local|broadcast|multicast|anycast|throw) | proto ({"|".join(OWN_ROUTE_PROTOCOLS)})( |$)' |
     head -n {MAX_ROUTES} | sed 's/^/route=/'
 done
 awk '$1 == "nameserver" {{print "name_server=" $2}}' /etc/resolv.conf 2>/dev/null

@@ -17,6 +17,7 @@ def test_stacked_interfaces_and_routes_of_all_tables_are_read():
             "route add 10.100.0.0/24 nexthop via 192.0.2.1 nexthop via 192.0.2.2",
             "route add 10.102.0.9 dev lan table 52",
             "route add blackhole 10.244.5.0/26 proto 80",
+            "route add 10.244.6.0/24 via 192.0.2.6 proto 157",
             "route add fd00:7::/64 dev lan",
         )
         host = host_network.parse(machine.exec("sh", "-c", host_network.SCRIPT + "true").splitlines())
@@ -30,3 +31,4 @@ def test_stacked_interfaces_and_routes_of_all_tables_are_read():
         host_network.Route("10.244.5.0/26", protocol="80"),
         host_network.Route("fd00:7::/64", "lan"),
     } <= set(host.routes)
+    assert "10.244.6.0/24" not in {route.destination for route in host.routes}

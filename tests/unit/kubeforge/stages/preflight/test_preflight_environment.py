@@ -1,5 +1,6 @@
 """Preflight compares the settings with each machine's networks, file system and sudo."""
 
+import cProfile
 import re
 
 import msgspec
@@ -200,3 +201,20 @@ def test_ubuntu_26_04_is_accepted_with_warnings(check):
     variables = {"ansible_user": "ops", "ansible_become_password": "secret"}
     assert "sudo-rs" in check(lines, variables=variables)[1][1]
     assert check(lines, variables=variables | {"ansible_become_exe": "sudo.ws"}) == untested
+
+
+def test_checks_do_not_grow_faster_than_a_cluster_whose_nodes_route_to_each_other(tmp_path):
+    def count_calls(size):
+        workers = {f"w{number}": {"ansible_host": f"192.168.1.{20 + number}"} for number in range(size)}
+        hosts = {"control_plane": {"cp": {"ansible_host": "192.168.1.11"}}, "workers": workers}
+        children = {group: {"hosts": members} for group, members in hosts.items()}
+        path = tmp_path / f"{size}.yml"
+        path.write_text(yaml.safe_dump({"all": {"children": children}}))
+        inventory = load.load(path)
+        routes = [f"route=10.244.{number}.0/24 via 192.168.1.{20 + number}" for number in range(size)]
+        facts_by_name = dict.fromkeys(workers, facts.parse(SUITABLE + "\n".join(routes)))
+        with cProfile.Profile() as profile:
+            assert checks.problems(inventory, facts_by_name) == []
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert count_calls(60) < 6 * count_calls(10)
