@@ -31,9 +31,11 @@ _MAX_OBJECTS: Final = 1_000_000
 _MIN_OBJECT_COUNT_CHANGE: Final = 0.02
 #: A process that is never idle releases memory after this many intervals, or it would grow for hours.
 _MAX_BUSY_INTERVALS: Final = 10
-#: After this many intervals, garbage is collected whatever the machine's load and the number of new objects.
-#: An overload can last for ever, and a few objects can hold large buffers.
+#: After this many intervals, a collection is due even without new objects: a few can hold large buffers.
 _MAX_UNCOLLECTED_INTERVALS: Final = 10
+#: An overload can last for ever, so that collection does not wait if the process has gained fewer objects
+#: than this since its start. Those of the start are frozen, and cost nothing.
+_MAX_GAINED_OBJECTS_UNDER_OVERLOAD: Final = 250_000
 _malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
@@ -86,6 +88,7 @@ class IdleMemoryReleaser:
         self._cpu_clock, self._wait_clock = cpu_clock, wait_clock
         self._count_allocations, self._machine_load = objects, machine_load
         self._last_busy_seconds, self._last_object_count = self._busy_seconds(), objects()
+        self._initial_object_count = self._last_object_count
         self._busy_seconds_before_last_moment: float | None = None
         self._is_collection_due = False
         self._busy_intervals = self._uncollected_intervals = 0
@@ -121,7 +124,8 @@ class IdleMemoryReleaser:
             self._is_collection_due = True
         # A collection cannot pause, and it takes as many times longer as there are threads for each CPU.
         is_overdue = self._uncollected_intervals >= _MAX_UNCOLLECTED_INTERVALS
-        slowdown = 1.0 if is_overdue else max(1.0, self._machine_load())
+        is_small = objects - self._initial_object_count < _MAX_GAINED_OBJECTS_UNDER_OVERLOAD
+        slowdown = 1.0 if is_overdue and is_small else max(1.0, self._machine_load())
         if (self._is_collection_due or is_overdue) and objects * slowdown < _MAX_OBJECTS:
             gc.collect()
             self._uncollected_intervals = 0

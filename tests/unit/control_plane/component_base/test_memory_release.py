@@ -33,7 +33,7 @@ class Process:
     """A process after a burst of allocations, whose garbage collections are counted."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.cpu, self.waited, self.load, self.objects, self.collections = 0.0, 0.0, 1.0, 1, 0
+        self.cpu, self.waited, self.load, self.objects, self.collections = 0.0, 0.0, 1.0, 400_000, 0
         monkeypatch.setattr(memory.gc, "collect", self._collect)
         self.releaser = memory.IdleMemoryReleaser(
             lambda: self.cpu, lambda: self.objects, lambda: self.waited, lambda: self.load
@@ -114,7 +114,9 @@ def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatc
     ("load", "objects", "collections"),
     [
         pytest.param(20, 600_000, 2, id="overloaded-machine"),
-        pytest.param(1, 1, 2, id="steady-object-count"),
+        pytest.param(1, 400_000, 2, id="steady-object-count"),
+        pytest.param(1, 900_000, 3, id="large"),
+        pytest.param(20, 900_000, 0, id="large-on-an-overloaded-machine"),
         pytest.param(1, 2_000_000, 0, id="too-large"),
     ],
 )
