@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
+from control_plane.api.meta import name_of, namespace_of
 from control_plane.api.resources import ROLE_BINDINGS, ROLES
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
@@ -48,6 +49,12 @@ class CertificateAccess:
         self._role_informer = roles
         self._role_name = name
         self._bound_namespaces: set[str] = set()
+        roles.add_handler(on_delete=self._on_role_deleted)
+
+    def _on_role_deleted(self, role: v1.Role) -> None:
+        # If the whole namespace was deleted, the RoleBinding is gone too.
+        if name_of(role) == self._role_name:
+            self._bound_namespaces.discard(namespace_of(role))
 
     async def grant_access(
         self, namespace: str, secrets: Collection[str], config_maps: Collection[str] = ()
@@ -64,6 +71,8 @@ class CertificateAccess:
             return
         role, binding = role_and_binding(namespace, secrets, self._role_name, config_maps)
         if current_role is None:
+            # The previous Role may have been deleted while its RoleBinding was being created.
+            self._bound_namespaces.discard(namespace)
             self._role_informer.cache_own_write(await self._client.create(ROLES, role))
         elif current_role.get("rules") != role["rules"]:
             self._role_informer.cache_own_write(
