@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 from jwt import PyJWTError
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, memo, meta
 from control_plane.apiserver import request
 from control_plane.apiserver.authentication import interface, legacy_token, service_account_keys, token_cache
 from control_plane.apiserver.storage.interface import Entry, Store
@@ -97,6 +97,11 @@ class ServiceAccountAuthenticator:
         self._lookup_enabled = lookup
         self._now = now
         self._verified_tokens: dict[str, _VerifiedToken] = {}
+        memo.register_cache(self)
+
+    def cache_clear(self) -> None:
+        """Forgets the verified tokens, which keep their pods in memory even after those are deleted."""
+        self._verified_tokens.clear()
 
     async def authenticate_token(
         self, token: str, audiences: tuple[str, ...]

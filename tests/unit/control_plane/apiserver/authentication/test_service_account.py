@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
+from control_plane.api import memo
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.authentication import (
     factory,
@@ -364,3 +366,14 @@ async def test_admission_sees_a_token_request_with_its_defaults(ec_cluster: Any)
 
     await ec_cluster.issuer.request("shop", "web", {"spec": {}}, admit)
     assert admitted == [("web", True)]
+
+
+async def test_clearing_caches_releases_the_deleted_pod_of_a_token(ec_cluster: Cluster) -> None:
+    ec_cluster.store.put("pods", _object("p", "pod-uid", spec={"serviceAccountName": "web"}))
+    token = await ec_cluster.token(boundObjectRef={"kind": "Pod", "apiVersion": "v1", "name": "p"})
+    assert await ec_cluster.authenticator.authenticate_token(token, ())
+    entry, unshared = ec_cluster.store.remove("pods", "shop", "p"), object()
+    memo.clear_all_caches()
+    assert sys.getrefcount(entry) == sys.getrefcount(unshared)
+    with pytest.raises(StatusError, match="invalidated"):
+        await ec_cluster.authenticator.authenticate_token(token, ())
