@@ -178,13 +178,28 @@ class NodeTable:
         for key, column in self._label_columns.items():
             column.set_label_value(row, labels.get(key))
         taints = spec.get("taints") or []
-        encoded_taints = msgspec.json.encode(taints, order="sorted")
+        if len(self.taint_sets) >= 2 * self._row_capacity:
+            self._drop_unused_taint_sets()
+        self.taint_codes[row] = self._taint_set_code(taints)
+        self.static_fields_version += 1
+
+    def _taint_set_code(self, taints: list[v1.Taint]) -> int:
+        """Returns an index in ``taint_sets``. Scheduling ignores ``timeAdded``, so the key omits it."""
+        encoded_taints = msgspec.json.encode(
+            [(taint.get("key"), taint.get("value"), taint.get("effect")) for taint in taints]
+        )
         taint_set_code = self._taint_set_codes.get(encoded_taints)
         if taint_set_code is None:
             taint_set_code = self._taint_set_codes[encoded_taints] = len(self.taint_sets)
             self.taint_sets.append(taints)
-        self.taint_codes[row] = taint_set_code
-        self.static_fields_version += 1
+        return taint_set_code
+
+    def _drop_unused_taint_sets(self) -> None:
+        old_sets = self.taint_sets
+        self.taint_sets = [[]]
+        self._taint_set_codes = {b"[]": 0}
+        for row in self.row_by_node_name.values():
+            self.taint_codes[row] = self._taint_set_code(old_sets[int(self.taint_codes[row])])
 
     def _set_images(self, row: int, old_node: v1.Node | None, node: v1.Node) -> None:
         images = (node.get("status") or {}).get("images") or ()

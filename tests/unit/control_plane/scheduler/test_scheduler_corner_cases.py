@@ -8,7 +8,7 @@ import pytest
 from control_plane.lib.clock import FakeClock
 from control_plane.scheduler import scores
 from control_plane.scheduler.filters import View, run_filters
-from control_plane.scheduler.node_matching import PREFERRED
+from control_plane.scheduler.node_matching import PREFERRED, taint_masks
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.pod_info import parse, slim_pod
 from control_plane.scheduler.queue import SchedulingQueue
@@ -108,3 +108,16 @@ def test_storage_capacity_score_rounds_half_up():
         scores._storage_capacity_score(0, [claim_options("a", "2"), claim_options("b", "3")], np.arange(101))
         == 3
     )
+
+
+@pytest.mark.parametrize(("field", "max_sets"), [("timeAdded", 3), ("value", 128)])
+def test_past_taints_do_not_accumulate(field, max_sets):
+    table = NodeTable()
+    info = pod("p", tolerations=[{"key": "a", "operator": "Exists"}])
+    for step in range(300):
+        for name, text in (("a", str(step)), ("b", str(step // 100))):
+            taint = {"key": name, "effect": "NoExecute", field: text}
+            table.set_node({"metadata": {"name": name}, "spec": {"taints": [taint]}})
+        table.set_node({"metadata": {"name": "untainted"}})
+        assert taint_masks(info, table)[0][:3].tolist() == [True, False, True]
+        assert len(table.taint_sets) <= max_sets
