@@ -44,6 +44,8 @@ UID_OID = ObjectIdentifier(certificate_subjects.UID)
 CACHE_SIZE = 32_768
 #: The interval in seconds for checking a CA file for changes.
 RELOAD_INTERVAL = 60.0
+#: The minimum interval in seconds for dropping expired certificates from the cache.
+_PRUNE_INTERVAL = 3600.0
 #: These limits bound the work that an unauthenticated client can cause.
 MAX_DEPTH = 8
 MAX_INTERMEDIATES = 16
@@ -179,6 +181,7 @@ class CertificateAuthorities:
         self._next_reload_check = self._now() + RELOAD_INTERVAL if path else math.inf
         self._bundle_file_stamp: tuple[int, int] = (0, 0)
         self._verification_cache: dict[bytes, ClientCertificate | str] = {}
+        self._next_prune = 0.0
         self.pem = ""
         if path:
             self._load_bundle_file()
@@ -232,6 +235,11 @@ class CertificateAuthorities:
                 # Not cached, because the certificate may become valid later.
                 self._verification_cache.pop(peer.fingerprint, None)
                 return result
+        if now >= self._next_prune:
+            self._next_prune = now + _PRUNE_INTERVAL
+            for fingerprint, cached_result in self._verification_cache.copy().items():
+                if not _is_cached_result_valid(cached_result, now):
+                    self._verification_cache.pop(fingerprint, None)
         if len(self._verification_cache) >= CACHE_SIZE:
             self._verification_cache.clear()
         self._verification_cache[peer.fingerprint] = result

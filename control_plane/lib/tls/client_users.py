@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from control_plane.api import errors
+from control_plane.api import errors, memo
 from control_plane.api.user_info import UserInfo
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 
@@ -49,6 +49,7 @@ def certificate_user(
     return _user_from_certificate(certificate) if certificate.common_name else None
 
 
+@memo.register_cache
 @functools.lru_cache(_CACHED_USERS)
 def _user_from_certificate(certificate: ClientCertificate) -> UserInfo:
     user_extra = {CREDENTIAL_ID: (f"X509SHA256={certificate.sha256}",)}

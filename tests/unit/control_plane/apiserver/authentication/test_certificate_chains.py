@@ -14,9 +14,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
 from prometheus_client import REGISTRY
 
+from control_plane.api import memo
 from control_plane.apiserver.authentication import x509 as client
 from control_plane.apiserver.authentication.interface import Credentials, PeerCertificate
-from control_plane.lib.tls import chain_verification
+from control_plane.lib.tls import chain_verification, client_users
 from tests.unit.control_plane.apiserver.authentication.certificate_signers import (
     ADMIN,
     CLIENT,
@@ -208,3 +209,20 @@ def test_client_certificate_expiration_metric_uses_leaf_expiry(tmp_path: Path) -
     assert asyncio.run(authenticator.authenticate(Credentials(presented, {}, "")))
     after = bucket_count("7200.0"), bucket_count("21600.0"), bucket_count("+Inf")
     assert [now - previous for previous, now in zip(before, after, strict=True)] == [0, 1, 1]
+
+
+def test_expired_certificates_are_dropped_from_the_cache(tmp_path: Path) -> None:
+    clock = Clock()
+    cas = load_ca_bundle(tmp_path, ROOT, clock=clock)
+    expiring, valid, new = (peer_certificate(ROOT.sign(lasts=timedelta(hours=hours))) for hours in (1, 9, 9))
+    cas.verify(expiring)
+    cas.verify(valid)
+    clock.now += timedelta(hours=2)
+    cas.verify(new)
+    assert cas._verification_cache.keys() == {valid.fingerprint, new.fingerprint}
+
+
+def test_clearing_caches_releases_certificate_users(tmp_path: Path) -> None:
+    assert client_users.certificate_user(peer_certificate(ROOT.sign()), load_ca_bundle(tmp_path, ROOT))
+    memo.clear_all_caches()
+    assert client_users._user_from_certificate.cache_info().currsize == 0
