@@ -104,11 +104,15 @@ class Scraper:
         self._clock = clock
         self._timeout_seconds = timeout
         self._clients_by_url: dict[str, Client] = {}
+        self._nodes_with_series: set[str] = set()
         self._concurrency_limit = asyncio.Semaphore(_CONCURRENCY)
 
     async def scrape(self, nodes: Iterable[Object]) -> dict[str, Batch]:
         """Returns the metrics by node. Failed scrapes are logged and omitted."""
         servers = {name_of(node): self._kubelet_url(node) for node in nodes}
+        for deleted_node in self._nodes_with_series - servers.keys():
+            self._nodes_with_series.remove(deleted_node)
+            _durations.remove(deleted_node)
         await self._close_unused_clients(set(servers.values()))
         async with asyncio.TaskGroup() as group:
             tasks = {
@@ -160,5 +164,6 @@ class Scraper:
                 return None
             finally:
                 _durations.labels(node).observe(self._clock.monotonic() - start_time)
+                self._nodes_with_series.add(node)
             _requests.labels("true").inc()
             return batch

@@ -1,10 +1,14 @@
 from __future__ import annotations
 
 import datetime
+from unittest import mock
 
 import pytest
+from prometheus_client import REGISTRY
 
 from control_plane.api.meta import ObjectKey
+from control_plane.client.config import ClientConfig
+from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.server import stats
 from control_plane.services.metrics_server import scraper
 from control_plane.services.metrics_server.storage import Point
@@ -49,3 +53,17 @@ container_memory_working_set_bytes{container="done",namespace="a",pod="b"} 0
 def test_scrape_without_node_metrics_is_rejected() -> None:
     with pytest.raises(scraper.NoMetrics, match="node_cpu_usage_seconds_total"):
         scraper.parse("node_memory_working_set_bytes 5", now=5.0)
+
+
+async def test_series_of_deleted_nodes_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = mock.AsyncMock()
+    client.raw.return_value = b""
+    monkeypatch.setattr(scraper, "Client", lambda *_: client)
+    status = {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]}
+    kept, deleted = ({"metadata": {"name": name}, "status": status} for name in ("kept", "deleted"))
+    instance = scraper.Scraper(scraper.KubeletSettings(config=ClientConfig(server="")), FakeClock(), 1)
+    await instance.scrape([kept, deleted, {"metadata": {"name": "without-address"}}])
+    await instance.scrape([kept])
+    metric = "metrics_server_kubelet_request_duration_seconds_count"
+    assert REGISTRY.get_sample_value(metric, {"node": "kept"})
+    assert REGISTRY.get_sample_value(metric, {"node": "deleted"}) is None
