@@ -203,6 +203,8 @@ class GarbageCollector:
         self._absent_owners.pop((node.key.namespace, uid, *node.identity), None)
         for removed_owner in old_owners - new_owners:
             self._dependents_of.get(removed_owner, set()).discard(uid)
+            if not self._dependents_of.get(removed_owner):
+                self._dependents_of.pop(removed_owner, None)
             self._enqueue(removed_owner)
         for added_owner in new_owners - old_owners:
             self._dependents_of.setdefault(added_owner, set()).add(uid)

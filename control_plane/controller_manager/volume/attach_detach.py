@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
+import weakref
 from collections.abc import Iterable, Iterator
 
 from prometheus_client import Counter
@@ -120,7 +120,7 @@ class AttachDetachController:
         )
         self._desired = attach_detach_state.DesiredState()
         self._actual = attach_detach_state.ActualState()
-        self._node_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._node_locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         #: The last state of deleted nodes, whose machines may still be running.
         self._deleted_nodes: dict[str, v1.Node] = {}
         #: The UIDs of the waiting pods that have had a multi-attach Event, by volume.
@@ -435,7 +435,7 @@ class AttachDetachController:
 
         Returns the written Node, or None if nothing was written.
         """
-        async with self._node_locks[node_name]:
+        async with self._node_locks.setdefault(node_name, asyncio.Lock()):
             node = self._node_informer.lister.get(node_name)
             names = sorted(
                 volume for volume, state in self._actual.volumes_on(node_name).items() if state.is_reported

@@ -120,6 +120,8 @@ class VolumeDirectories:
             yield
         finally:
             self._reader_counts[name] -= 1
+            if not self._reader_counts[name]:
+                del self._reader_counts[name]
 
     def check_not_being_copied(self, name: str) -> None:
         """Checks that a volume or snapshot is not being copied.

@@ -174,3 +174,13 @@ def test_hpa_container_resource_metric_fails_for_missing_container() -> None:
     target: Object = {"metadata": {"name": "web"}, "spec": {"containers": [{"name": "app"}]}}
     with pytest.raises(replicas.NoProposal, match="container proxy not found in Pod web"):
         replicas.requests_of([target], "cpu", "proxy")
+
+
+async def test_absent_owner_is_forgotten_with_its_last_reference() -> None:
+    cluster = Cluster()
+    for name in "ab":
+        cluster.add(name, owner_reference("gone"))
+    cluster.add("a")
+    assert cluster.collector._dependents_of == {"uid-gone": {"uid-b"}}
+    cluster.add("b")
+    assert not cluster.collector._dependents_of

@@ -268,3 +268,12 @@ async def test_failed_volume_attachment_leaves_no_cycle(caplog):
             await world.clock.advance(1)
         world.fail = lambda _: None
     assert "create volumeattachments" in failed_verbs
+
+
+async def test_unused_node_locks_are_not_kept():
+    world = Storage()
+    controller = AttachDetachController(world.context)
+    async with world.running(lambda _: controller):
+        await world.start_rolling_update(CSI, CSI_NAME)
+        assert world.attached() == {"n1": [CSI_NAME]}
+        assert not controller._node_locks

@@ -102,3 +102,12 @@ async def test_provisioner_finishes_a_clone_whose_pv_was_created_before_a_crash(
     controller, _ = provisioner_with(disk, None, persistent_volume("Bound"))
     await controller.provision_from_source("pvc-1")
     assert disk.volume_names() == ["pvc-1"]
+
+
+def test_volume_is_forgotten_after_its_last_reader(disk):
+    with disk.protect_while_reading("pvc-1"):
+        with disk.protect_while_reading("pvc-1"):
+            pass
+        with pytest.raises(directories.VolumeInUse):
+            disk.check_not_being_copied("pvc-1")
+    assert not disk._reader_counts
