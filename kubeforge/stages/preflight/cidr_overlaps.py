@@ -176,7 +176,8 @@ def _machine_uses(
             attached.add(network)
             yield _Use(name, network, f"the network {network} of {interface}")
     for route in host.routes:
-        if route in outside_routes and (network := outside_routes[route]) not in attached:
+        if route in outside_routes and outside_routes[route] not in attached:
+            network = outside_routes[route]
             via = f" via {route.gateway or route.interface}" if route.gateway or route.interface else ""
             yield _Use(name, network, f"the route to {network}{via}", route)
     for address in host.name_servers:
