@@ -25,6 +25,7 @@ from control_plane.api.resources import SUBJECT_ACCESS_REVIEWS, TOKEN_REVIEWS, G
 from control_plane.api.user_info import UserInfo
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base import client_ca
+from control_plane.component_base.rejection_log import RejectionLog
 from control_plane.lib.clock import Clock, RealClock
 from control_plane.lib.tls import client_users
 from control_plane.lib.tls.peer_certificate import presented_certificate
@@ -134,6 +135,7 @@ class DelegatedAuth:
         clock = clock or RealClock()
         self._token_review_cache = _Cache(clock)
         self._access_review_cache = _Cache(clock)
+        self._rejections = RejectionLog()
 
     async def authenticate(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller:
         """Identifies the caller by front proxy headers, client certificate or bearer token.
@@ -147,9 +149,10 @@ class DelegatedAuth:
         if caller is None and not (proxy is not None and proxy.is_front_proxy_only_certificate(peer)):
             try:
                 caller = caller_of_certificate(peer)
-            except StatusError:
+            except StatusError as error:
                 # As upstream, a token is still tried, but the request never becomes anonymous.
                 if not has_token:
+                    self._rejections.record(str(error.__cause__ or "there is no client CA"))
                     raise
         if caller is not None:
             return caller
@@ -166,7 +169,10 @@ class DelegatedAuth:
             return cached_review  # type: ignore[no-any-return]
         review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
         status = await _create_review(self._client, TOKEN_REVIEWS, review)
-        if status is None or not status.get("authenticated"):
+        if status is None:
+            raise unauthorized()
+        if not status.get("authenticated"):
+            self._rejections.record(str(status.get("error") or "invalid bearer token"), token=token)
             raise unauthorized()
         user = status.get("user") or {}
         caller = Caller(

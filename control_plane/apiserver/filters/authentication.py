@@ -16,6 +16,7 @@ from control_plane.apiserver.authentication import union
 from control_plane.apiserver.authentication.interface import Authenticator, Credentials
 from control_plane.apiserver.filters.auth_metrics import ResultMetrics
 from control_plane.apiserver.filters.exchange import Exchange
+from control_plane.component_base.rejection_log import RejectionLog
 
 _PRIVATE_HEADERS = ("x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-")
 #: Users that are counted by their own name.
@@ -34,6 +35,7 @@ class Authenticate:
 
     def __init__(self, authenticator: Authenticator, private_headers: Iterable[str] = ()) -> None:
         self._authenticator = authenticator
+        self._rejections = RejectionLog()
         self._private_header_prefixes = (
             *_PRIVATE_HEADERS,
             *(name.lower() for name in private_headers if name),
@@ -60,8 +62,11 @@ class Authenticate:
         )
         try:
             user = await self._authenticator.authenticate(credentials)
-        except errors.StatusError:
+        except errors.StatusError as error:
             self._result_metrics.observe("error", time.perf_counter() - start_time)
+            self._rejections.record(
+                str(error.__cause__ or error), token=_sent_token(credentials), address=request.remote_address
+            )
             raise
         if user is None:
             self._result_metrics.observe("failure", time.perf_counter() - start_time)
@@ -104,6 +109,13 @@ class Authenticate:
             attempts.add_metric((result,), count)
         yield attempts
         yield self._result_metrics.duration_histogram()
+
+
+def _sent_token(credentials: Credentials) -> str:
+    try:
+        return credentials.bearer_token or union.websocket_token(credentials.headers)
+    except errors.StatusError:
+        return ""
 
 
 def bearer_token(authorization: str) -> str:
