@@ -4,7 +4,6 @@ Source: go.yaml.in/yaml/v2 resolve.go, sigs.k8s.io/yaml (convertToJSONableObject
 """
 
 import base64
-import binascii
 import json
 import math
 import re
@@ -109,7 +108,7 @@ def _decode_binary(text: str) -> str:
         return base64.b64decode(text.replace("\n", "").replace("\r", ""), validate=True).decode(
             errors="replace"
         )
-    except binascii.Error as error:
+    except ValueError as error:
         raise ValueError("yaml: !!binary value contains invalid base64 data") from error
 
 

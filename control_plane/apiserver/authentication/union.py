@@ -8,7 +8,6 @@ Source: k8s.io/apiserver/pkg/authentication/{request/union,group,request/anonymo
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
@@ -145,7 +144,7 @@ def websocket_token(headers: Mapping[str, str]) -> str:
         return base64.b64decode(
             encoded_token + "=" * (-len(encoded_token) % 4), altchars=b"-_", validate=True
         ).decode()
-    except (binascii.Error, UnicodeDecodeError) as error:
+    except ValueError as error:
         raise errors.unauthorized(f"invalid base64.bearer.authorization token encoding: {error}") from error
 
 

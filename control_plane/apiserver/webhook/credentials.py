@@ -6,7 +6,6 @@ Source: k8s.io/apiserver/pkg/util/webhook/authentication.go, k8s.io/client-go/to
 from __future__ import annotations
 
 import base64
-import binascii
 import ssl
 from pathlib import Path
 from typing import Any
@@ -119,7 +118,7 @@ class KubeConfig:
         if data:
             try:
                 return base64.b64decode(str(data), validate=True)
-            except binascii.Error as error:
+            except ValueError as error:
                 raise ValueError(f"{self.path}: {name}-data is not valid base64") from error
         if not file:
             return b""

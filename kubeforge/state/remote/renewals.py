@@ -6,7 +6,6 @@ Otherwise `up` would see its own copies as expiring, and replace fresh certifica
 from __future__ import annotations
 
 import base64
-import binascii
 import datetime
 import shlex
 import tempfile
@@ -79,6 +78,6 @@ def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) 
         if name in files:
             try:
                 contents[name] = base64.b64decode(text, validate=True)
-            except binascii.Error as error:
+            except ValueError as error:
                 raise ssh.Unreachable(machine.name, f"{name} arrived damaged", "try again") from error
     return contents

@@ -6,7 +6,6 @@ Source: k8s.io/apiserver/pkg/apis/apiserver/{v1/types_encryption.go,validation/v
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
 
@@ -236,7 +235,7 @@ def _validate_keys(keys: Sequence[Key], field_path: str, sizes: Sequence[int]) -
             continue
         try:
             length = len(key.decoded_secret)
-        except binascii.Error:
+        except ValueError:
             yield f'{secret_path}: Invalid value: "REDACTED": secrets must be base64 encoded'
             continue
         if length not in sizes:

@@ -6,7 +6,6 @@ Source: RFC 7468, encoding/pem.
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 import ssl
 from collections.abc import Iterable
@@ -25,7 +24,7 @@ def decode_blocks(text: str) -> list[bytes]:
     for block in _BLOCK.finditer(text):
         try:
             blocks.append(base64.b64decode(_HEADER.sub("", block[2])))
-        except binascii.Error as error:
+        except ValueError as error:
             raise ValueError(f"PEM block {len(blocks)} cannot be read: {error}") from error
     return blocks
 

@@ -5,8 +5,12 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
+from control_plane.api.errors import StatusError
 from control_plane.apiserver import request
 from control_plane.apiserver.authentication.interface import Credentials
+from control_plane.apiserver.authentication.union import websocket_token
 from control_plane.apiserver.filters.authentication import Authenticate
 from control_plane.apiserver.filters.exchange import Exchange
 
@@ -53,3 +57,10 @@ async def test_token_is_removed_from_the_websocket_subprotocols() -> None:
         {name: "v5.channel.k8s.io, v4.channel.k8s.io"},
         {},
     )
+
+
+def test_websocket_token_that_is_not_ascii_is_unauthorized() -> None:
+    protocols = "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.é"
+    with pytest.raises(StatusError) as failure:
+        websocket_token({"upgrade": "websocket", "sec-websocket-protocol": protocols})
+    assert failure.value.code == 401
