@@ -153,7 +153,7 @@ async def test_compacted_revisions_are_rejected_and_newer_ones_readable(backend:
         await backend.list(ROOT, revision=second)
     async with contextlib.aclosing(backend.watch(second)) as watch:  # type: ignore[type-var]
         with pytest.raises(RevisionCompacted):
-            await anext(watch)
+            await next_events(watch, 1)
     page = await backend.list(ROOT, revision=newest)
     assert [(item.key, item.revision) for item in page.items] == [
         (ROOT + "a", second),

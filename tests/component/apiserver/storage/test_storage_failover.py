@@ -304,7 +304,8 @@ async def test_etcd_write_retry_after_lost_response_conflicts_only_if_change_dif
         proxy.drops_responses = True
         write = asyncio.create_task(backend.update(ROOT + "a", b"ours", first))
         async with contextlib.aclosing(direct.watch(first + 1)) as watch:  # type: ignore[type-var]
-            await anext(watch)
+            while not await anext(watch):
+                pass  # An empty batch announces a new connection.
         item, _ = await direct.get(ROOT + "a")
         assert item is not None
         assert item.value == b"ours"
