@@ -15,6 +15,8 @@ log = logging.getLogger(__name__)
 
 _INTERVAL_SECONDS: Final = 1.0
 _MAX_REASON_LENGTH: Final = 300
+#: A shorter token would match parts of ordinary words.
+_MIN_REDACTED_LENGTH: Final = 4
 
 
 class RejectionLog:
@@ -30,10 +32,12 @@ class RejectionLog:
         if (now := self._clock()) < self._next_line_at:
             self._omitted_count += 1
             return
+        if len(token) >= _MIN_REDACTED_LENGTH:
+            reason = reason.replace(token, "[token]")
         log.info(
             "Unable to authenticate the request%s: %r%s",
             f" from {address}" if address else "",
-            (reason.replace(token, "[token]") if token else reason)[:_MAX_REASON_LENGTH],
+            reason[:_MAX_REASON_LENGTH],
             f" (rejections that were not logged: {self._omitted_count})" if self._omitted_count else "",
         )
         self._next_line_at, self._omitted_count = now + _INTERVAL_SECONDS, 0

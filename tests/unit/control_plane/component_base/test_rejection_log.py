@@ -65,3 +65,8 @@ def test_client_cannot_flood_the_log_or_forge_a_line(caplog):
     first, second = caplog.messages
     assert "\n" not in first and len(first) < 400
     assert second == f"{first} (rejections that were not logged: 2)"
+
+
+def test_token_of_one_letter_does_not_garble_the_reason(caplog):
+    RejectionLog().record("invalid bearer token", token="e")
+    assert "invalid bearer token" in caplog.text
