@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import grp
+import json
 import os
 import select
 import subprocess
@@ -16,7 +17,7 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.stages.converge import ansible, events
+from kubeforge.stages.converge import ansible, events, records
 from kubeforge.state import local as states
 from kubeforge.workflows.plan import model
 
@@ -188,3 +189,20 @@ def test_local_connection_passes_input_to_programs_behind_a_sudo_password(
     playbook = write_playbook(tmp_path, task)
     result = ansible.run(playbook, state, 1, lambda event: None, arguments=("--limit", "m1"))
     assert not result.failures and (tmp_path / "made").is_dir()
+
+
+def test_deferred_wait_for_services_is_recorded_for_the_drift_check(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    """No other call notices a service that keeps crashing, because systemd reports it as activating."""
+    (tmp_path / "collections").symlink_to(resources.path("playbooks/collections"))
+    task = {"name": "Wait", "kubeforge.machine.ready": {"names": ["log-shipper"], "held": True}}
+    (log := tmp_path / "m1").touch()
+    arguments = ("--limit", "m1", "--extra-vars", json.dumps({"kubeforge_records": str(tmp_path)}))
+    result = ansible.run(write_playbook(tmp_path, task), state, 1, lambda event: None, arguments=arguments)
+    records.save(state, "m1", {}, log, None)
+    record = records.read(state, "m1")
+    assert record and not result.failures
+    assert [(call.programs[-1], call.params["names"]) for call in record.calls] == [
+        ("ready", ["log-shipper"])
+    ]

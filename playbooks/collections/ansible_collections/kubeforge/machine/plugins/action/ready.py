@@ -20,5 +20,7 @@ class ActionModule(RemoteAction):
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         if arguments.pop("held", False):
+            # Only this call reports a service that keeps crashing as drift.
+            self._record_call(arguments, {}, variables)
             return {"changed": False, **self.rendered_call(arguments, variables)}
         return self.remote(arguments, variables)

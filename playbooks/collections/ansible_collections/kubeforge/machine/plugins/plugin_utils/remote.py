@@ -59,8 +59,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         with resident.prefer_resident_process(self._connection):
             exec_result = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
         if (result := parse_result(exec_result["stdout"])) is not None:
-            if variables.get("kubeforge_records") and not self._is_recorded:
-                self._record_call(params, result, variables)
+            self._record_call(params, result, variables)
             return result
         message = (exec_result["stderr"] or exec_result["stdout"]).strip()[-800:]
         raise AnsibleActionFail(
@@ -85,6 +84,8 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         return {"params": params}
 
     def _record_call(self, params: dict[str, Any], result: dict[str, Any], variables: dict[str, Any]) -> None:
+        if self._is_recorded or not variables.get("kubeforge_records"):
+            return
         self._is_recorded = True
         machine_facts = result.get("ansible_facts", {}).get("kubeforge_machine", {})
         # The roles raise the inotify limits themselves.
