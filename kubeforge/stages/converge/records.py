@@ -67,8 +67,12 @@ def save(
     if roles is not None:
         previous_record = read(state, machine)
         assert previous_record is not None, "a machine without a record runs all roles"
+        # The playbook's own tasks have no role, and most of them run only if all roles do.
+        repeated_tasks = {(task_call.role, task_call.task) for task_call in task_calls if not task_call.role}
         retained_calls = [
-            task_call for task_call in previous_record.calls if task_call.role and task_call.role not in roles
+            task_call
+            for task_call in previous_record.calls
+            if task_call.role not in roles and (task_call.role, task_call.task) not in repeated_tasks
         ]
         task_calls = retained_calls + [
             task_call for task_call in task_calls if not task_call.role or task_call.role in roles
