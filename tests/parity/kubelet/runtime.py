@@ -174,6 +174,7 @@ class Runtime:
             linux=cri.LinuxPodSandboxStatus(namespaces=cri.Namespace(options=options)),
             labels=config.labels,
             annotations=config.annotations,
+            runtime_handler=request.runtime_handler,
         )
         if options.network != cri.NODE:
             self._address_count += 1

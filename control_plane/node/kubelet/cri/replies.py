@@ -74,6 +74,7 @@ def sandbox_status(status: cri.PodSandboxStatus, *, ipv6_first: bool) -> Sandbox
         created_at=status.created_at,
         host_network=host_network,
         ips=ips,
+        runtime_handler=status.runtime_handler,
     )
 
 

@@ -63,6 +63,7 @@ class SandboxStatus(msgspec.Struct, frozen=True, kw_only=True):
     created_at: int = 0
     host_network: bool = False
     ips: tuple[str, ...] = ()
+    runtime_handler: str = ""
 
 
 class PodRuntimeStatus(msgspec.Struct, frozen=True, kw_only=True, dict=True):

@@ -145,18 +145,12 @@ class PodServices:
 
         Raises: MountFailed, CgroupError, SyncFailed, CacheTimeout.
         """
-        try:
-            await self.claim_manager.prepare(pod)
-        except ClaimError as error:
-            text = f"Failed to prepare dynamic resources: {error}"
-            raise SyncFailed("FailedPrepareDynamicResources", text) from error
-        uid, handler = meta.uid_of(pod), self._runtime_handler(pod)
+        uid = meta.uid_of(pod)
         try:
             self.volumes.create_pod_directories(uid)
         except OSError as error:
             text = f"error making pod data directories: {error}"
             raise SyncFailed("Failed", text) from error
-        users = await self._allocate_user_namespace(pod, handler)
         self.references.register(pod)
         parent = await self.apply_cgroup_limits(pod, before)
         downward_api = environment.DownwardApiValues(
@@ -174,6 +168,14 @@ class PodServices:
             raise failures.exceptions[0] from None
         for failure in self.volumes.refresh_failures(uid):
             self.record_event(pod, "Warning", failure.event_reason, str(failure), "")
+        # These follow the volumes, so that their failure does not let a running pod's tokens expire.
+        try:
+            await self.claim_manager.prepare(pod)
+        except ClaimError as error:
+            text = f"Failed to prepare dynamic resources: {error}"
+            raise SyncFailed("FailedPrepareDynamicResources", text) from error
+        handler = self._runtime_handler(pod)
+        users = await self._allocate_user_namespace(pod, handler)
         objects = references_task.result()
         resolver, warnings = dns.pod_dns_config_with_warnings(
             pod, self._host_resolver(), self._config.cluster_dns, self._node_info.cluster_domain
@@ -332,6 +334,10 @@ class PodServices:
             else None
         )
         if runtime_class is None:
+            # Only a new sandbox needs the RuntimeClass.
+            for sandbox in self.runtime_cache.get(meta.uid_of(pod)).sandboxes[:1]:
+                if sandbox.ready and sandbox.runtime_handler:
+                    return sandbox.runtime_handler
             text = f'Failed to create pod sandbox: runtimeclass.node.k8s.io "{name}" not found'
             raise SyncFailed("FailedCreatePodSandBox", text)
         return str(runtime_class.get("handler") or "")
