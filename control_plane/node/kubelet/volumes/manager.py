@@ -12,7 +12,7 @@ import asyncio
 import functools
 import os
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -37,7 +37,7 @@ from control_plane.node.kubelet.volumes.csi.volumes import AttachTimeout
 from control_plane.node.kubelet.volumes.csi.volumes import Mount as CsiMount
 from control_plane.node.kubelet.volumes.failures import MountFailed as MountFailed
 from control_plane.node.kubelet.volumes.failures import UnusableClaim
-from control_plane.node.kubelet.volumes.operations import VolumeOperations
+from control_plane.node.kubelet.volumes.operations import Attempts, VolumeOperations
 from control_plane.node.kubelet.volumes.remote import volumes as remote
 
 #: Plugin directories of the volume types that the kubelet fills itself.
@@ -164,10 +164,10 @@ class VolumeManager:
             volume for volume in volumes if volume["name"] in directories or volume["name"] in devices
         ]
         uid = meta.uid_of(pod)
-        files = file_volumes.FileVolumes(pod, facts, self._volume_sources, self._memory_capacity_bytes)
-        operations = self._operations_by_pod.setdefault(uid, VolumeOperations())
-        await operations.run(
-            {
+
+        def new_attempts(selected_volumes: Iterable[v1.Volume]) -> Attempts[MountedVolume]:
+            files = file_volumes.FileVolumes(pod, facts, self._volume_sources, self._memory_capacity_bytes)
+            return {
                 volume["name"]: functools.partial(
                     self._mount_volume,
                     pod,
@@ -176,8 +176,13 @@ class VolumeManager:
                     directory=volume["name"] in directories,
                     device=volume["name"] in devices,
                 )
-                for volume in used_volumes
+                for volume in selected_volumes
             }
+
+        operations = self._operations_by_pod.setdefault(uid, VolumeOperations())
+        await operations.run(
+            new_attempts(used_volumes),
+            lambda: new_attempts(volume for volume in used_volumes if volume.keys() & _PLUGINS.keys()),
         )
         for volume in used_volumes:
             error = operations.errors.get(volume["name"])

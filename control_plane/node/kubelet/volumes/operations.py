@@ -15,9 +15,12 @@ from typing import Final, Generic, TypeVar
 from control_plane.node.kubelet import offloading
 
 T = TypeVar("T")
+Attempts = Mapping[str, Callable[[], Awaitable[T]]]
 
 #: A restarted container normally sees the current ConfigMaps, Secrets and tokens.
 REFRESH_WAIT_SECONDS: Final = 3.0
+#: A first mount can take hours, as when fsGroup is applied to many files. Tokens must not expire meanwhile.
+_REFRESH_INTERVAL_SECONDS: Final = 60.0
 
 
 class VolumeOperations(Generic[T]):
@@ -29,8 +32,23 @@ class VolumeOperations(Generic[T]):
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._next_attempts: dict[str, Callable[[], Awaitable[T]]] = {}
 
-    async def run(self, attempts: Mapping[str, Callable[[], Awaitable[T]]]) -> None:
-        """Makes an attempt for each volume, after the one in progress. Cancelling this call stops none."""
+    async def run(self, attempts: Attempts[T], new_refreshes: Callable[[], Attempts[T]]) -> None:
+        """Makes an attempt for each volume, after the one in progress. Cancelling this call stops none.
+
+        While it waits for a first mount, it periodically starts the attempts that ``new_refreshes`` returns.
+        """
+        started = await self._start(attempts)
+        required = {task for name, task in self._tasks.items() if name not in self.results}
+        while required:
+            _, required = await asyncio.wait(required, timeout=_REFRESH_INTERVAL_SECONDS)
+            if required:
+                await self._start(
+                    {name: attempt for name, attempt in new_refreshes().items() if name not in self._tasks}
+                )
+        if refreshes := [task for task in started if not task.done()]:
+            await asyncio.wait(refreshes, timeout=REFRESH_WAIT_SECONDS)
+
+    async def _start(self, attempts: Attempts[T]) -> list[asyncio.Task[None]]:
         started, pacer = [], offloading.Pacer()
         for name, attempt in attempts.items():
             self._next_attempts[name] = attempt
@@ -38,10 +56,7 @@ class VolumeOperations(Generic[T]):
                 self._tasks[name] = asyncio.create_task(self._run_attempts(name), name=f"volume-{name}")
                 started.append(self._tasks[name])
             await pacer.pause_if_due()
-        if required := [task for name, task in self._tasks.items() if name not in self.results]:
-            await asyncio.wait(required)
-        if refreshes := [task for task in started if not task.done()]:
-            await asyncio.wait(refreshes, timeout=REFRESH_WAIT_SECONDS)
+        return started
 
     async def _run_attempts(self, name: str) -> None:
         while attempt := self._next_attempts.pop(name, None):

@@ -86,3 +86,23 @@ async def test_probes_are_reported_while_a_restarted_kubelet_waits_for_a_volume(
         assert is_ready(node, pod)
         node.inject()
         await wait_until(lambda: not is_ready(node, pod))
+
+
+async def test_other_volumes_are_refreshed_while_a_restarted_kubelet_waits_for_a_volume(
+    node, api, monkeypatch
+):
+    monkeypatch.setattr("control_plane.node.kubelet.volumes.operations._REFRESH_INTERVAL_SECONDS", 0.01)
+    pod = node.pod(containers=[container(volumeMounts=MOUNTS)], volumes=VOLUMES)
+    file = Path(node.directory, "pods/uid-p/volumes/kubernetes.io~configmap/conf/key")
+    async with node.kubelet() as pods:
+        pods.add_api_pod(pod)
+        pod["status"] = await node.wait_for_status(pod, "Running")
+    api.hangs = True
+    async with node.kubelet() as pods:
+        pods.add_api_pod(pod)
+        api.text = "new"
+        await wait_until(lambda: file.read_text() == "new")
+        api.text = "newer"
+        await wait_until(lambda: file.read_text() == "newer")
+        pods.on_delete(pod)
+        await wait_until(lambda: not file.parent.exists())
