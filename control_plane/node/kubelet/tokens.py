@@ -5,6 +5,7 @@ Source: kubernetes pkg/kubelet/token/token_manager.go.
 
 from __future__ import annotations
 
+import logging
 import random
 from typing import Final
 
@@ -13,6 +14,9 @@ import msgspec
 from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import pod_util
+
+log = logging.getLogger(__name__)
 
 _MAX_AGE: Final = 24 * 3600.0
 _MAX_JITTER: Final = 10.0
@@ -69,9 +73,16 @@ class TokenManager:
             response = await self._client.create(
                 resources.SERVICE_ACCOUNTS, request, meta.namespace_of(pod), name=account, subresource="token"
             )
-        except (errors.StatusError, rest.Unavailable):
-            if cached_token is not None and now < cached_token.expires:
-                return cached_token
+        except (errors.StatusError, rest.Unavailable) as error:
+            if cached_token is not None:
+                log.warning(
+                    "%s: cannot renew the token that is valid until %s: %s",
+                    pod_util.format_pod(pod),
+                    cached_token.expiration,
+                    error,
+                )
+                if now < cached_token.expires:
+                    return cached_token
             raise
         expires = meta.parse_time(response["status"]["expirationTimestamp"]).timestamp()
         lifetime = float((response.get("spec") or {}).get("expirationSeconds") or expires - now)
