@@ -14,7 +14,10 @@ _SLOW_SECONDS = 1.0
 
 @contextlib.asynccontextmanager
 async def release_if_slow(slots: asyncio.Semaphore, clock: Clock) -> AsyncIterator[None]:
-    """Releases the caller's slot if the block is slow, and then acquires one again at its end."""
+    """Releases the caller's slot if the block is slow, and then acquires one again at its end.
+
+    A cancelled task does not wait for one. The holders are being cancelled too, and may never release theirs.
+    """
 
     async def release_later() -> None:
         await clock.sleep(_SLOW_SECONDS)
@@ -24,5 +27,6 @@ async def release_if_slow(slots: asyncio.Semaphore, clock: Clock) -> AsyncIterat
     try:
         yield
     finally:
-        if not timer.cancel() and not timer.cancelled():
+        task = asyncio.current_task()
+        if not timer.cancel() and not timer.cancelled() and not (task and task.cancelling()):
             await slots.acquire()
