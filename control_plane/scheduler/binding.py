@@ -206,7 +206,8 @@ class Binder:
                         await self.pod_writer.bind_pod(info, node)
         except _BINDING_ERRORS as error:
             if decision.devices is not None:
-                await self._device_binder.unreserve(decision.devices, info)
+                async with release_if_slow(self.bind_semaphore, self._clock):
+                    await self._device_binder.unreserve(decision.devices, info)
             await self._handle_binding_failure(item, node, error)
             return
         finally:
@@ -262,13 +263,13 @@ class Binder:
         _record_attempt(item, "error" if decision.reason == SCHEDULER_ERROR else "unschedulable")
         self.pod_writer.record_event(info, "Warning", "FailedScheduling", decision.message)
         try:
-            if decision.result is not None and decision.result.reasons.keys() & {
-                CLAIM_NOT_AVAILABLE,
-                STALE_EXTENDED_CLAIM,
-            }:
-                args = self._profiles[info.scheduler_name].arguments.dynamic_resources
-                await self._device_binder.deallocate_unused_claim(info, self.table, args)
             async with release_if_slow(self.bind_semaphore, self._clock):
+                if decision.result is not None and decision.result.reasons.keys() & {
+                    CLAIM_NOT_AVAILABLE,
+                    STALE_EXTENDED_CLAIM,
+                }:
+                    args = self._profiles[info.scheduler_name].arguments.dynamic_resources
+                    await self._device_binder.deallocate_unused_claim(info, self.table, args)
                 if decision.preempted is not None:
                     await self._preempt(info, decision.preempted)
                 if evicted is not None and not await evicted:

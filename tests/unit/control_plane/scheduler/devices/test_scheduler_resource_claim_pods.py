@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from control_plane.api.errors import internal_error
 from control_plane.api.resources import DEVICE_CLASSES, PODS, RESOURCE_CLAIMS, RESOURCE_SLICES
 from tests.unit.control_plane.scheduler.cluster import Cluster, running_scheduler
 from tests.unit.control_plane.scheduler.devices.device_cluster import device, device_request, resource_slice
@@ -37,3 +40,47 @@ async def test_device_allocation_timeout_sends_pod_to_backoff() -> None:
             text,
         )
         assert scheduler.queue.pending_pod_counts()["backoff"] == 1
+
+
+@pytest.mark.parametrize("slow_request", ["deallocate", "unreserve"])
+async def test_slow_webhook_for_resource_claims_does_not_stop_scheduling(slow_request, monkeypatch) -> None:
+    cluster, waiting_requests = Cluster(), []
+    cluster.store(DEVICE_CLASSES, {"metadata": {"name": "gpu"}, "spec": {}})
+    for node in "abc":
+        cluster.node(node)
+        cluster.store(RESOURCE_SLICES, resource_slice(node, *(device(str(number)) for number in range(10))))
+    node_name = {"key": "metadata.name", "operator": "In", "values": ["gone"]}
+    elsewhere = {"allocation": {"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [node_name]}]}}}
+    for number in range(20):
+        claim = {
+            "metadata": {"name": f"c{number}", "namespace": "d", "uid": f"c{number}"},
+            "spec": {"devices": {"requests": [device_request()]}},
+            "status": elsewhere if slow_request == "deallocate" else {},
+        }
+        cluster.store(RESOURCE_CLAIMS, claim)
+    monkeypatch.setattr(cluster, "update_status", cluster.update, raising=False)
+    method = "update_status" if slow_request == "deallocate" else "patch"
+    send = getattr(cluster, method)
+
+    async def send_slowly(resource, *arguments, **options):
+        if resource != RESOURCE_CLAIMS:
+            return await send(resource, *arguments, **options)
+        waiting_requests.append(arguments)
+        await cluster.clock.sleep(30)
+        raise internal_error("the webhook timed out")
+
+    def reject_bindings(request):
+        if request.startswith("bind p"):
+            raise internal_error("rejected")
+
+    monkeypatch.setattr(cluster, method, send_slowly)
+    monkeypatch.setattr(cluster, "fail", reject_bindings)
+    async with running_scheduler(cluster):
+        for number in range(20):
+            claims = [{"name": "c", "resourceClaimName": f"c{number}"}]
+            cluster.pod(f"p{number}", cpu="1m", resourceClaims=claims)
+        await cluster.scheduled_node("p0")
+        assert len(waiting_requests) >= 16
+        cluster.pod("other", cpu="1m")
+        await cluster.clock.advance(2)
+        assert await cluster.scheduled_node("other")
