@@ -369,7 +369,7 @@ def main() -> None:
             f"{needed_fds} open files are needed, {hard_limit} allowed: raise `ulimit -Hn`, or use --share"
         )
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    gc.set_threshold(20_000, 20, 100)  # as the services have it
+    gc.set_threshold(20_000, 20, 100)  # Collections are rare, as in the services.
     try:
         peer = options.peers and compare.find_peer_binary("kube-apiserver", options.peers)
     except Failure as error:

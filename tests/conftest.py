@@ -28,7 +28,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # kubectl, helm and Pulumi's engine start thousands of times, and a quarter of a start would be collecting.
 os.environ.setdefault("GOGC", "400")
 
-# As the services have it.
+# Collections are rare, as in the services.
 gc.set_threshold(20_000, 20, 100)
 
 

@@ -123,9 +123,7 @@ async def _serve_with_signal_handlers(serve: Serve) -> None:
 
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, on_signal)
-    # Long-lived caches are made of containers that never form cycles: a full collection over them costs much
-    # and frees nothing, so the oldest generation is collected rarely.
-    gc.set_threshold(20_000, 20, 100)
+    gc.set_threshold(*memory.GC_THRESHOLDS)
     # Modules are never garbage, and looking through them is most of a full collection's stall.
     gc.freeze()
     nesting.increase_recursion_limit()

@@ -20,6 +20,10 @@ from typing import Final
 
 from control_plane.api import memo
 
+#: Long-lived caches are made of containers that never form cycles: a full collection over them costs much
+#: and frees nothing, so the oldest generation is collected rarely. The middle one is collected often, because
+#: each object passes through it only once, and the stall grows with the number that have gathered there.
+GC_THRESHOLDS: Final = (20_000, 4, 400)
 INTERVAL: Final = 60.0
 #: Seconds before each release in which the process must be idle too, because a burst may have just begun.
 _LAST_MOMENT: Final = 1.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import weakref
 
 import pytest
@@ -126,3 +127,22 @@ def test_idle_process_collects_garbage_every_ten_minutes(monkeypatch, load, obje
     for _ in range(25):
         process.releaser.release_if_idle()
     assert process.collections == collections
+
+
+def test_growing_cache_is_examined_in_small_collections():
+    cache, examined = [], []
+
+    def record(phase, info):
+        if phase == "start":
+            examined.append(sum(len(gc.get_objects(number)) for number in range(info["generation"] + 1)))
+
+    previous_thresholds = gc.get_threshold()
+    gc.collect()
+    gc.set_threshold(*memory.GC_THRESHOLDS)
+    gc.callbacks.append(record)
+    try:
+        cache.extend([] for _ in range(500_000))
+    finally:
+        gc.callbacks.remove(record)
+        gc.set_threshold(*previous_thresholds)
+    assert max(examined) < 150_000
