@@ -47,37 +47,31 @@ def run(
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
     follow_ups: list[str] = []
-
-    def run_stages(inventory: model.Inventory) -> pipeline.Outcome:
-        try:
-            return control_plane_replacement.run(context, inventory, load, stages, packages=packages)
-        except kinds.MigrationNeeded:
-            raise
-        except BaseException:
-            # The migration is over, so no later run would report these.
-            for line in follow_ups:
-                context.reporter.note(line)
-            raise
-
-    if unfinished := record.read(context.state):
-        steps = schedule.remaining_steps(unfinished, inventory)
-        is_allowed = consent is Consent.STARTED and steps[0].change == unfinished.changes[0]
-        _check_options(steps, context, stages, Consent.ANY if is_allowed else consent)
-        follow_ups += _run_steps(context, inventory, steps)
     try:
-        allowed = msgspec.structs.replace(inventory, allows_pod_restarts=consent is Consent.ANY)
-        outcome = run_stages(allowed)
-    except kinds.MigrationNeeded as needed:
-        steps = schedule.all_steps(needed.changes, inventory)
-        # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
-        pki.issue_admin_kubeconfigs(
-            schedule.with_old_values(inventory, needed.changes), context.state, context.now
-        )
-        require_possible(needed, inventory, context.state)
-        _check_options(steps, context, stages, consent)
-        inventory = _prepare(context, inventory, load, needed.changes)
-        follow_ups += _run_steps(context, inventory, steps)
-        outcome = run_stages(inventory)
+        if unfinished := record.read(context.state):
+            steps = schedule.remaining_steps(unfinished, inventory)
+            is_allowed = consent is Consent.STARTED and steps[0].change == unfinished.changes[0]
+            _check_options(steps, context, stages, Consent.ANY if is_allowed else consent)
+            _run_steps(context, inventory, steps, follow_ups)
+        try:
+            allowed = msgspec.structs.replace(inventory, allows_pod_restarts=consent is Consent.ANY)
+            outcome = control_plane_replacement.run(context, allowed, load, stages, packages=packages)
+        except kinds.MigrationNeeded as needed:
+            steps = schedule.all_steps(needed.changes, inventory)
+            # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
+            pki.issue_admin_kubeconfigs(
+                schedule.with_old_values(inventory, needed.changes), context.state, context.now
+            )
+            require_possible(needed, inventory, context.state)
+            _check_options(steps, context, stages, consent)
+            inventory = _prepare(context, inventory, load, needed.changes)
+            _run_steps(context, inventory, steps, follow_ups)
+            outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+    except BaseException:
+        # Their changes are finished, so no later run would report these.
+        for line in follow_ups:
+            context.reporter.note(line)
+        raise
     return msgspec.structs.replace(outcome, follow_ups=tuple(follow_ups))
 
 
@@ -152,9 +146,12 @@ def _prepare(
 
 
 def _run_steps(
-    context: pipeline.Context, wanted: model.Inventory, steps: Sequence[schedule.ScheduledStep]
-) -> list[str]:
-    """Run the steps, and return what the administrator has to do afterwards."""
+    context: pipeline.Context,
+    wanted: model.Inventory,
+    steps: Sequence[schedule.ScheduledStep],
+    follow_ups: list[str],
+) -> None:
+    """Run the steps. When a change is finished, add what the administrator has to do to `follow_ups`."""
 
     def save(progress: record.Record | None) -> None:
         record.write(context.state, progress)
@@ -165,9 +162,9 @@ def _run_steps(
         context.reporter.note(str(scheduled))
         save(scheduled.record)
         _run_step(context, scheduled.inventory(wanted), scheduled)
+        if scheduled.number == scheduled.total:
+            follow_ups.extend(kinds.KINDS[scheduled.change.kind].follow_ups(scheduled.change, wanted))
     save(None)
-    changes = {scheduled.change.kind: scheduled.change for scheduled in steps}
-    return [line for kind, change in changes.items() for line in kinds.KINDS[kind].follow_ups(change, wanted)]
 
 
 def _run_step(

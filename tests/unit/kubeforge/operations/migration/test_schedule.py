@@ -183,6 +183,31 @@ def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted
     assert "--server=https://10.88.0.9:6443" in output.getvalue()
 
 
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["fails", "lacks-the-flag"])
+def test_follow_ups_are_reported_if_a_later_change_stops(
+    tmp_path, interrupted, monkeypatch, is_recorded
+) -> None:
+    def run_step(context, inventory, scheduled):
+        if scheduled.change == SERVICES:
+            raise errors.VerifyError("a machine is down")
+
+    def find_change(context, outcome):
+        raise kinds.MigrationNeeded([SERVICES], {})
+
+    changes = (API, SERVICES) if is_recorded else (API,)
+    record.write(interrupted.state, record.Record(changes=changes, step="remove"))
+    monkeypatch.setattr(migration, "_run_step", run_step)
+    monkeypatch.setattr(migration, "require_possible", lambda *_: None)
+    monkeypatch.setattr(migration.pki, "issue_admin_kubeconfigs", lambda *_: None)
+    output = io.StringIO()
+    context = msgspec.structs.replace(interrupted, reporter=progress.PlainReporter(output))
+    inventory = load_inventory(tmp_path, service_cidr=NEW)
+    stages = (pipeline.Stage("verify", find_change, str),)
+    with pytest.raises(errors.KubeforgeError, match="is down" if is_recorded else "restarts pods"):
+        migration.run(context, inventory, None, stages, consent=migration.Consent.STARTED)
+    assert output.getvalue().count("--server=https://10.88.0.9:6443") == 1
+
+
 def test_limit_is_refused(tmp_path, interrupted) -> None:
     context = pipeline.Context(
         state=interrupted.state,
