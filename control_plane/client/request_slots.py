@@ -12,12 +12,19 @@ from control_plane.lib.clock import Clock
 _SLOW_SECONDS = 1.0
 
 
+async def reacquire(slots: asyncio.Semaphore) -> None:
+    """Acquires a slot again in a ``finally`` block, unless the task is being cancelled.
+
+    The holders are then being cancelled too, and may never release theirs.
+    """
+    task = asyncio.current_task()
+    if not (task and task.cancelling()):
+        await slots.acquire()
+
+
 @contextlib.asynccontextmanager
 async def release_if_slow(slots: asyncio.Semaphore, clock: Clock) -> AsyncIterator[None]:
-    """Releases the caller's slot if the block is slow, and then acquires one again at its end.
-
-    A cancelled task does not wait for one. The holders are being cancelled too, and may never release theirs.
-    """
+    """Releases the caller's slot if the block is slow, and then acquires one again at its end."""
 
     async def release_later() -> None:
         await clock.sleep(_SLOW_SECONDS)
@@ -27,6 +34,5 @@ async def release_if_slow(slots: asyncio.Semaphore, clock: Clock) -> AsyncIterat
     try:
         yield
     finally:
-        task = asyncio.current_task()
-        if not timer.cancel() and not timer.cancelled() and not (task and task.cancelling()):
-            await slots.acquire()
+        if not timer.cancel() and not timer.cancelled():
+            await reacquire(slots)

@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Mapping, Sequence
 
 from control_plane.api.errors import StatusError, is_conflict
-from control_plane.client.request_slots import release_if_slow
+from control_plane.client.request_slots import reacquire, release_if_slow
 from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
@@ -173,7 +173,7 @@ class Binder:
                 self._volume_binder.release_volumes(plan)
             if devices is not None:
                 self._device_binder.release(devices)
-            await self.bind_semaphore.acquire()
+            await reacquire(self.bind_semaphore)
         if node not in self.table.row_by_node_name:
             raise _BindingAbandoned(f'node "{node}" not found')
         if not is_still_assumed_on_node():

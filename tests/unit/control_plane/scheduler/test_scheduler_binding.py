@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from typing import Any
 
 import pytest
@@ -142,3 +144,28 @@ def test_pod_being_resized_down_counts_allocated_pod_level_requests() -> None:
     assert parse(slim_pod({"metadata": {"name": "p"}, "spec": spec, "status": status})).requests == {
         "cpu": 2000
     }
+
+
+async def test_scheduler_stops_while_a_pod_waits_for_its_volume_and_others_preempt(monkeypatch) -> None:
+    cluster, evictions = cluster_with_pvc(), []
+    cluster.pod("waiting", priority=10, nodeSelector={ZONE: "a"}, **WITH_PVC)
+    for number in range(20):
+        cluster.node(f"n{number}")
+        cluster.pod(f"victim{number}", nodeName=f"n{number}")
+
+    async def evict_slowly(*arguments: object, **_: object) -> None:
+        evictions.append(arguments)
+        await cluster.clock.sleep(30)
+
+    monkeypatch.setattr(cluster, "delete", evict_slowly)
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(running_scheduler(cluster))
+        await cluster.scheduled_node("waiting")
+        assert cluster.nominated_node("waiting") == "a"
+        for number in range(20):
+            cluster.pod(f"urgent{number}", priority=10)
+        await cluster.scheduled_node("urgent0")
+        assert len(evictions) == 16
+        stopping = asyncio.create_task(stack.aclose())
+        await cluster.scheduled_node("waiting")
+        assert stopping.done()
