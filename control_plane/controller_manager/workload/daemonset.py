@@ -173,9 +173,11 @@ class DaemonSetController:
             if expectations_met:
                 await self._update_daemon_set(key, daemon_set, digest)
                 await self._clean_up_history(daemon_set, current_revision, revisions)
-        finally:
-            # Update the status even if creating pods has failed, so that users can see the shortfall.
+        except Exception:
+            # Users must see the shortfall. In a ``finally``, a failed write would replace a cancellation.
             await self._update_status(daemon_set, digest, observed=expectations_met)
+            raise
+        await self._update_status(daemon_set, digest, observed=expectations_met)
         pods = self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
         return seconds_until_next_available(
             pods, int(daemon_set["spec"].get("minReadySeconds") or 0), self._clock.now()

@@ -50,20 +50,17 @@ class PodBatches:
     ) -> None:
         """Creates pods with a slow start, then deletes pods concurrently, and raises the first error.
 
-        The deletions are sent even if a creation has failed.
+        The deletions are sent even if a creation has failed, but not after a cancellation.
         """
         if not create and not delete:
             return
         self._expectations.expect(key_of(owner), len(create), [uid_of(pod) for pod in delete])
         try:
             await self._create_pods(owner, create, on_created)
-        finally:
-            deletions = run_batch(
-                range(len(delete)), lambda index: self._delete_pod(owner, delete[index]), self._clock
-            )
-            (error,) = await asyncio.gather(deletions, return_exceptions=True)
-        if error is not None:
-            raise error
+        except Exception:
+            await asyncio.gather(self._delete_pods(owner, delete), return_exceptions=True)
+            raise
+        await self._delete_pods(owner, delete)
 
     async def _create_pods(
         self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod], on_created: Callable[[v1.Pod], None]
@@ -89,6 +86,9 @@ class PodBatches:
         finally:
             for _ in range(len(pods) - attempted_count):
                 self._expectations.creation_observed(key)
+
+    async def _delete_pods(self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod]) -> None:
+        await run_batch(range(len(pods)), lambda index: self._delete_pod(owner, pods[index]), self._clock)
 
     async def _delete_pod(self, owner: v1.PartialObjectMetadata, pod: v1.Pod) -> None:
         try:

@@ -146,12 +146,14 @@ class StatefulSetController:
             (item for item in revisions if name_of(item) == current_name), update_revision
         )
         sync_state = _SyncState(owner, current_revision, update_revision, pods)
+        revision_names = name_of(current_revision), name_of(update_revision)
         try:
             await self._sync_replicas(sync_state)
-        finally:
-            await self._update_status(
-                owner, sync_state.pods, name_of(current_revision), name_of(update_revision)
-            )
+        except Exception:
+            # In a ``finally``, a failed write would replace a cancellation.
+            await self._update_status(owner, sync_state.pods, *revision_names)
+            raise
+        await self._update_status(owner, sync_state.pods, *revision_names)
         live_revisions = {
             name_of(current_revision),
             name_of(update_revision),
