@@ -113,7 +113,7 @@ class Journal:
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
-            await process.wait()
+            await process.communicate()  # ``wait`` never returns while unread output keeps the pipe open.
 
     def _buffer_record(self, record: records.Record, cursor: str) -> None:
         source = self._source_by_unit.setdefault(record.source.unit, record.source)

@@ -246,7 +246,7 @@ async def _stream_command_output(*arguments: str) -> AsyncGenerator[bytes, None]
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
-        await process.wait()
+        await process.communicate()  # ``wait`` never returns while unread output keeps the pipe open.
 
 
 def _error_response(field_errors: FieldErrors, status: int) -> http.Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from control_plane.lib.http.server import Response
 from control_plane.node.kubelet.server import system_logs
+from tests.waiting import wait_until
 
 
 def query_errors(**query: str | list[str]) -> list[str]:
@@ -112,3 +114,11 @@ async def test_node_log_query_falls_back_to_service_log_file(tmp_path: Path) -> 
         "\nlog not found for other\n",
     )
     assert (await logs.handle_request("/x", {"query": ["own-agent"]})).status == 406
+
+
+async def test_node_log_query_ends_when_the_client_leaves_output_unread() -> None:
+    output = system_logs._stream_command_output("yes")
+    await anext(output)
+    await wait_until(lambda: output.ag_frame.f_locals["process"].stdout._paused)
+    async with asyncio.timeout(10):
+        await output.aclose()
