@@ -131,6 +131,14 @@ class ServiceCidr(interface.Kind):
         if _only_grows(change):
             return
         target = _target(change, inventory, state)
+        name_server = ipaddress.ip_address(change.new[_DNS])
+        # Outside service_cidr, it would count as the address of a node-local cache.
+        is_left_behind = name_server in old and name_server not in new
+        if is_left_behind and target.is_outdated(service_moves.DNS_SERVICE, name_server):
+            yield (
+                f"dns.address {name_server} is in the old service_cidr, so pods would have no DNS; "
+                f"set it to an address in {new.first}"
+            )
         services, pods = _call(state, _list_services_and_pods)
         yield from pod_restarts.unmanaged_pod_problems(pods)
         moving = [service for service in services if target.must_move(service)]
@@ -143,6 +151,9 @@ class ServiceCidr(interface.Kind):
             for key, address in target.fixed.items():
                 if key != meta.key_of(service) and address in service_moves.cluster_ips(service["spec"]):
                     yield f"Service {meta.key_of(service)} has {address}, which {key} needs; recreate it"
+            for before, address in target.successors.items():
+                if before != address and address in service_moves.cluster_ips(service["spec"]):
+                    yield f"Service {meta.key_of(service)} has {address}, which DNS needs; recreate it"
         for network in new.all_networks:
             count = sum(
                 address in network or (address.version == network.version and address in old)
@@ -183,16 +194,22 @@ def _only_grows(change: interface.Change) -> bool:
 def _target(
     change: interface.Change, inventory: model.Inventory, state: states.ClusterState
 ) -> service_moves.Target:
-    settings, new = inventory.settings, families.parse(change.new[_CIDR])
+    settings = inventory.settings
+    old, new = families.parse(change.old[_CIDR]), families.parse(change.new[_CIDR])
     fixed = {service_moves.API_SERVICE: new.first[1]}
-    address = ipaddress.ip_address(change.new[_DNS])
-    # With an external provider, the Service is the user's, but pods must still find it.
-    fixed[service_moves.DNS_SERVICE] = dns.service_address(dns.DnsSettings(address=address), new.first)
+    successors: dict[families.Address, families.Address] = {}
+    old_dns, new_dns = (ipaddress.ip_address(values[_DNS]) for values in (change.old, change.new))
+    if settings.dns.provider != "external":
+        fixed[service_moves.DNS_SERVICE] = dns.service_address(dns.DnsSettings(address=new_dns), new.first)
+    elif old_dns in old and new_dns in new and old_dns.version == new_dns.version:
+        # The Service is the user's, and may have any name, but pods must still find it.
+        successors[old_dns] = new_dns
     return service_moves.Target(
-        old=families.parse(change.old[_CIDR]),
+        old=old,
         new=new,
         kept=tuple(network for cidr in settings.extra_service_cidrs for network in cidr.all_networks),
         fixed=fixed,
+        successors=successors,
         cluster_domain=settings.cluster_domain,
         pins_load_balancers=inventory.cloud_provider == "metal",
         secret=(state.pki_dir / "sa.key").read_bytes(),

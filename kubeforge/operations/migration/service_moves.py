@@ -54,7 +54,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     """Where Services belong.
 
     Addresses in `old` move to `new`, unless they are in `kept`. `fixed` has the Services that need a
-    particular address. `pins_load_balancers` says that `metal_load_balancer` assigns external addresses.
+    particular address, and `successors` the addresses whose Service needs one, whatever its name is.
+    `pins_load_balancers` says that `metal_load_balancer` assigns external addresses.
     `secret` is the same on all admin hosts, and signs the annotation.
     """
 
@@ -62,6 +63,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     new: families.Networks
     kept: tuple[families.Network, ...] = ()
     fixed: Mapping[meta.ObjectKey, families.Address] = {}
+    successors: Mapping[families.Address, families.Address] = {}
     cluster_domain: str = "cluster.local"
     pins_load_balancers: bool = False
     secret: bytes = b""
@@ -78,8 +80,12 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         is_ours = text and hmac.compare_digest(value.encode(), self.sign(service, text).encode())
         return msgspec.json.decode(text, type=_Saved) if is_ours else None
 
+    def _required_address(self, key: meta.ObjectKey, address: families.Address) -> families.Address | None:
+        fixed = self.fixed.get(key)
+        return fixed if fixed and fixed.version == address.version else self.successors.get(address)
+
     def is_outdated(self, key: meta.ObjectKey, address: families.Address) -> bool:
-        if (fixed := self.fixed.get(key)) and fixed.version == address.version:
+        if fixed := self._required_address(key, address):
             return address != fixed
         is_kept = address in self.new or any(address in network for network in self.kept)
         return address in self.old and not is_kept
@@ -93,7 +99,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     def candidates(self, key: meta.ObjectKey, address: families.Address) -> Iterator[families.Address]:
         """Yield new addresses: the one at the same position, and then from the end of the range."""
-        if (fixed := self.fixed.get(key)) and fixed.version == address.version:
+        if fixed := self._required_address(key, address):
             yield fixed
             return
         old, new = (
@@ -102,7 +108,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         )
         offset, last = int(address) - int(old[0]), new.num_addresses - 2
         for position in itertools.chain([offset] if 0 < offset <= last else [], range(last, 0, -1)):
-            if new[position] not in self.fixed.values():
+            if new[position] not in (*self.fixed.values(), *self.successors.values()):
                 yield new[position]
 
 

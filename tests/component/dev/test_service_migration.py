@@ -244,6 +244,55 @@ def test_what_would_be_lost_blocks_the_change(site: Site) -> None:
     assert "default/taken has 172.20.0.10, which kube-system/kube-dns needs" in taken
 
 
+def change_to(site: Site, directory, old_address: str, old_cidr: str = OLD, **settings) -> interface.Change:
+    site.inventory = load_inventory(directory, **settings)
+    old = {"service_cidr": old_cidr, "dns.address": old_address}
+    return interface.Change(kind=KIND.name, old=old, new=KIND.wanted(site.inventory))
+
+
+def test_dns_address_must_leave_the_old_range_too(site: Site, tmp_path) -> None:
+    def problems(address, provider="kubeforge", **settings):
+        dns = {"provider": provider, "address": address}
+        change = change_to(site, tmp_path, address, service_cidr=NEW, dns=dns, **settings)
+        return "".join(KIND.problems(change, site.inventory, site.state, {}))
+
+    assert "dns.address 10.96.0.10 is in the old service_cidr" in problems("10.96.0.10", "external")
+    assert "set it to an address in 172.20.0.0/20" in problems("10.96.0.53")
+    assert problems("169.254.25.10") == problems("10.96.0.10", "external", extra_service_cidrs=[OLD]) == ""
+    assert problems("10.96.0.53", extra_service_cidrs=[OLD])
+
+
+def test_external_dns_service_of_any_name_follows_dns_address(site: Site, tmp_path) -> None:
+    site.kubectl.apply(service("coredns", clusterIP="10.96.0.3"))
+    site.kubectl.apply(service("neighbor", clusterIP="10.96.0.53"))
+
+    def to(cidr, address):
+        dns = {"provider": "external", "address": address}
+        return change_to(site, tmp_path, "10.96.0.3", service_cidr=cidr, dns=dns)
+
+    def problems(change):
+        return "".join(KIND.problems(change, site.inventory, site.state, {}))
+
+    assert problems(to("10.96.0.0/16", "10.96.0.3")) == ""
+    assert "default/neighbor has 10.96.0.53" in problems(to("10.96.0.0/16", "10.96.0.53"))
+    change = to(NEW, "172.20.0.53")
+    site.act("move", "before", change)
+    assert site.services()["coredns"]["spec"]["clusterIP"] == "172.20.0.53"
+    site.act("move", "before", change.reverse())
+    assert site.services()["coredns"]["spec"]["clusterIP"] == "10.96.0.3"
+
+
+def test_growth_leaves_an_external_kube_dns_behind_a_cache_alone(site: Site, tmp_path) -> None:
+    site.kubectl("delete", "service/kube-dns", "-n", "kube-system", "--ignore-not-found")
+    site.kubectl(
+        "create", "service", "clusterip", "kube-dns", "-n", "kube-system", "--tcp=53", "--clusterip=10.96.0.3"
+    )
+    dns = {"provider": "external", "address": "169.254.25.10"}
+    growth = change_to(site, tmp_path, dns["address"], "10.96.0.0/16", service_cidr=OLD, dns=dns)
+    site.act("remove", "before", growth)
+    assert site.get("service/kube-dns", "-n", "kube-system")["spec"]["clusterIP"] == "10.96.0.3"
+
+
 def test_workload_loses_one_ready_pod_at_a_time(site: Site) -> None:
     old = set(map(meta.uid_of, site.get("pods")["items"]))
     counts, stop = [], threading.Event()
