@@ -13,9 +13,9 @@ from typing import TypeVar
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api import load_balancer_annotations, meta
+from control_plane.api import load_balancer_annotations, meta, selectors
 from control_plane.api.meta import Object
-from control_plane.api.resources import PODS, SERVICE_CIDRS, SERVICES
+from control_plane.api.resources import NAMESPACES, PODS, SERVICE_CIDRS, SERVICES, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.config import dns, families
@@ -29,6 +29,10 @@ from kubeforge.waiting import ProgressTimeout
 DEFAULT_SERVICE_CIDR = "kubernetes"
 _CIDR, _DNS = "service_cidr", "dns.address"
 _REPLACEMENT_SECONDS = 120.0
+_WEBHOOK_CONFIGURATIONS = tuple(
+    GroupVersionResource("admissionregistration.k8s.io", "v1", f"{kind.lower()}s", kind, False)
+    for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+)
 _Result = TypeVar("_Result")
 
 
@@ -147,6 +151,12 @@ class ServiceCidr(interface.Kind):
                 "these LoadBalancer Services would get another external address: "
                 f"{pod_restarts.list_names(names)}; give them another type for the time of the change"
             )
+        if webhooks := _call(state, lambda api: _find_self_blocking_webhooks(api, moving)):
+            yield (
+                "these admission webhooks would be unreachable while their own Service moves, and block that "
+                f"move: {pod_restarts.list_names(webhooks)}; exclude their namespace with a "
+                "namespaceSelector, or set failurePolicy: Ignore for the time of the change"
+            )
         for service in services:
             for key, address in target.fixed.items():
                 if key != meta.key_of(service) and address in service_moves.cluster_ips(service["spec"]):
@@ -231,6 +241,44 @@ def _pins_cluster_ip(service: Object) -> bool:
     """Return whether a client has set the field. An address that the API server assigns has no manager."""
     fields = (entry.get("fieldsV1", {}) for entry in service["metadata"].get("managedFields") or ())
     return any({"f:clusterIP", "f:clusterIPs"} & entry.get("f:spec", {}).keys() for entry in fields)
+
+
+async def _find_self_blocking_webhooks(api: rest.Client, moving: Sequence[Object]) -> list[str]:
+    """Return the webhooks that must admit the move of their own Service.
+
+    The API server cannot call them while that is an ExternalName Service, so it would stay one.
+    """
+    backends, names = {meta.key_of(service): service for service in moving}, []
+    for resource in _WEBHOOK_CONFIGURATIONS:
+        for configuration in (await api.list(resource)).items:
+            for webhook in configuration.get("webhooks") or ():
+                reference = webhook["clientConfig"].get("service") or {}
+                key = meta.ObjectKey(reference.get("namespace", ""), reference.get("name", ""))
+                if key in backends and _guards_move(
+                    webhook, backends[key], await api.get(NAMESPACES, key.namespace)
+                ):
+                    names.append(webhook["name"])
+    return names
+
+
+def _guards_move(webhook: Object, service: Object, namespace: Object) -> bool:
+    """Return whether the move needs this webhook. One with matchConditions may exclude the Service."""
+
+    def selects(field: str, labels: Mapping[str, str]) -> bool:
+        return selectors.from_label_selector(webhook.get(field) or {}).matches(labels)
+
+    if webhook.get("failurePolicy") == "Ignore" or webhook.get("matchConditions"):
+        return False
+    writes = {"UPDATE": meta.labels_of(service), "CREATE": {service_moves.ALIAS_LABEL: meta.name_of(service)}}
+    return selects("namespaceSelector", meta.labels_of(namespace)) and any(
+        {"", "*"} & set(rule["apiGroups"])
+        and {"services", "*", "*/*"} & set(rule["resources"])
+        and {operation, "*"} & set(rule["operations"])
+        and rule.get("scope") != "Cluster"
+        and selects("objectSelector", labels)
+        for rule in webhook.get("rules") or ()
+        for operation, labels in writes.items()
+    )
 
 
 async def _list_services_and_pods(api: rest.Client) -> tuple[list[Object], list[Object]]:

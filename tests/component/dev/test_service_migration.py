@@ -244,6 +244,42 @@ def test_what_would_be_lost_blocks_the_change(site: Site) -> None:
     assert "default/taken has 172.20.0.10, which kube-system/kube-dns needs" in taken
 
 
+def test_webhook_that_would_lock_out_its_own_service_blocks_the_change(site: Site) -> None:
+    def webhook(name, operation="UPDATE", resource="services", backend="web", **fields):
+        rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": [operation], "resources": [resource]}
+        return {
+            "name": f"{name}.example.com",
+            "clientConfig": {"service": {"namespace": "default", "name": backend}},
+            "rules": [rule],
+            "sideEffects": "None",
+            "admissionReviewVersions": ["v1"],
+            **fields,
+        }
+
+    def excluding(key, value):
+        return {"matchExpressions": [{"key": key, "operator": "NotIn", "values": [value]}]}
+
+    site.kubectl("label", "service/web", "role=webhook")
+    unlabeled = excluding("role", "webhook")
+    webhooks = {
+        "ValidatingWebhookConfiguration": [
+            webhook("updates"),
+            webhook("ignored", failurePolicy="Ignore"),
+            webhook("secrets", resource="secrets"),
+            webhook("deletions", "DELETE"),
+            webhook("unmoved", backend="missing"),
+            webhook("elsewhere", namespaceSelector=excluding("kubernetes.io/metadata.name", "default")),
+            webhook("others", objectSelector=unlabeled),
+        ],
+        "MutatingWebhookConfiguration": [webhook("aliases", "CREATE", objectSelector=unlabeled)],
+    }
+    for kind, entries in webhooks.items():
+        item = {"kind": kind, "metadata": {"name": "policy"}, "webhooks": entries}
+        site.kubectl.apply({"apiVersion": "admissionregistration.k8s.io/v1", **item})
+    problems = "".join(KIND.problems(CHANGE, site.inventory, site.state, {}))
+    assert ": aliases.example.com, updates.example.com;" in problems
+
+
 def change_to(site: Site, directory, old_address: str, old_cidr: str = OLD, **settings) -> interface.Change:
     site.inventory = load_inventory(directory, **settings)
     old = {"service_cidr": old_cidr, "dns.address": old_address}
