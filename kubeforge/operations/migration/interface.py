@@ -17,11 +17,15 @@ Values = dict[str, str]
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """A migration from the `old` values to the `new` ones."""
+    """A migration from the `old` values to the `new` ones.
+
+    `is_half_moved` says that it reverses a change which was interrupted in the phase `move`.
+    """
 
     kind: str
     old: Values
     new: Values
+    is_half_moved: bool = False
 
     def __str__(self) -> str:
         return ", ".join(
@@ -30,8 +34,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
             if self.old.get(name, "") != self.new.get(name, "")
         )
 
-    def reverse(self) -> Change:
-        return Change(kind=self.kind, old=self.new, new=self.old)
+    def reverse(self, *, is_half_moved: bool = False) -> Change:
+        return Change(kind=self.kind, old=self.new, new=self.old, is_half_moved=is_half_moved)
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):

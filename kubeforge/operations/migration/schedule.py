@@ -89,7 +89,7 @@ def remaining_steps(record: Record, wanted: model.Inventory) -> list[ScheduledSt
     if values != started.old:
         raise _changed_again(started)
     first_phase = _REVERSE_PHASES[steps[position].step.phase]
-    steps = all_steps([started.reverse(), *later], wanted)
+    steps = all_steps([started.reverse(is_half_moved=first_phase == "move"), *later], wanted)
     phases = [scheduled.step.phase for scheduled in steps if scheduled.change.kind == started.kind]
     return steps[phases.index(first_phase) if first_phase in phases else 0 :]
 

@@ -188,14 +188,20 @@ class ServiceCidr(interface.Kind):
                 f"the manifest of Service {meta.key_of(service)} sets clusterIP "
                 f"{service['spec'].get('clusterIP')}, which will change; update or remove that field"
             )
-        if names := [meta.key_of(service) for service in moving if service_moves.external_ips(service)]:
-            yield f"these LoadBalancer Services are briefly unreachable: {pod_restarts.list_names(names)}"
+        if names := [
+            meta.key_of(service)
+            for service in moving
+            if service_moves.external_ips(service) or service["spec"].get("externalIPs")
+        ]:
+            yield f"these Services are briefly unreachable from outside: {pod_restarts.list_names(names)}"
         if names := [meta.key_of(pod) for pod in pods if pod_restarts.is_static(pod)]:
             yield f"restart these static pods yourself if they use Services: {pod_restarts.list_names(names)}"
 
 
 def _only_grows(change: interface.Change) -> bool:
     """Return whether every Service, including those of the API and DNS, keeps its address."""
+    if change.is_half_moved:
+        return False  # Pods still know the addresses that some Services have already given up.
     old, new = families.parse(change.old[_CIDR]), families.parse(change.new[_CIDR])
     is_contained = all(network[0] in new and network[-1] in new for network in old.all_networks)
     return is_contained and old.first[0] == new.first[0] and change.old[_DNS] == change.new[_DNS]

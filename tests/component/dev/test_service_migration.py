@@ -298,6 +298,12 @@ def test_dns_address_must_leave_the_old_range_too(site: Site, tmp_path) -> None:
     assert problems("10.96.0.53", extra_service_cidrs=[OLD])
 
 
+def test_plan_names_services_whose_external_ips_are_interrupted(site: Site) -> None:
+    site.kubectl.apply(service("edge", externalIPs=["192.0.2.7"]))
+    (risk,) = KIND.risks(CHANGE, site.inventory, site.state)
+    assert risk.endswith("briefly unreachable from outside: default/edge")
+
+
 def test_external_dns_service_of_any_name_follows_dns_address(site: Site, tmp_path) -> None:
     site.kubectl.apply(service("coredns", clusterIP="10.96.0.3"))
     site.kubectl.apply(service("neighbor", clusterIP="10.96.0.53"))

@@ -54,6 +54,18 @@ def test_old_value_reverses_only_what_may_have_happened(tmp_path, step, first) -
     assert remaining(tmp_path, step, OLD) == steps[first:]
 
 
+@pytest.mark.parametrize(
+    ("step", "restarts_pods"), [("add", False), ("move", True), ("restart", True), ("remove", False)]
+)
+def test_way_back_from_a_half_shrunk_range_restarts_pods(tmp_path, step, restarts_pods) -> None:
+    shrink = msgspec.structs.replace(SERVICES, new=SERVICES.old | {"service_cidr": "10.96.0.0/20"})
+    wanted = load_inventory(tmp_path, service_cidr=OLD)
+    steps = schedule.remaining_steps(record.Record(changes=(shrink,), step=step), wanted)
+    assert any(item.step.restarts_pods for item in steps) == restarts_pods
+    saved = msgspec.json.decode(msgspec.json.encode(steps[0].record), type=record.Record)
+    assert list(map(str, schedule.remaining_steps(saved, wanted))) == list(map(str, steps))
+
+
 def test_third_value_is_refused_until_the_change_is_finished(tmp_path) -> None:
     with pytest.raises(errors.ConfigError, match="neither the old nor the new values"):
         remaining(tmp_path, "move", "172.21.0.0/20")
