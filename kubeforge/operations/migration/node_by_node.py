@@ -19,7 +19,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import errors, progress
 from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.operations.images import cri
@@ -126,6 +126,21 @@ def change_nodes(run: interface.Run, change: NodeChange) -> None:
         finished.add(name)
 
 
+def warn_of_unmanaged_pods(
+    reporter: progress.Reporter, pods: Iterable[Object], is_outdated: pod_restarts.Selector
+) -> None:
+    """They started after the checks. Stopping for them would let a CI system block every run."""
+    if names := [
+        meta.key_of(pod)
+        for pod in filter(pod_restarts.is_running, pods)
+        if is_outdated(pod) and not meta.controller_of(pod) and not pod_restarts.is_static(pod)
+    ]:
+        reporter.note(
+            "warning: these pods are evicted, and no controller will recreate them: "
+            + ", ".join(map(str, names))
+        )
+
+
 def restart_static_pods(
     inventory: model.Inventory, state: states.ClusterState, node_name: str, pods: Sequence[Object]
 ) -> None:
@@ -176,7 +191,7 @@ class _NodeRun:
     def finish(self) -> None:
         state, change = self._run.state, self._change
         node = call(state, self._cordon)
-        self._warn_of_unmanaged_pods(call(state, self._list_pods))
+        warn_of_unmanaged_pods(self._run.reporter, call(state, self._list_pods), self._is_outdated_here)
         if change.is_due(node):
             call(state, self._move_pods_away)
         static_pods = call(state, self._list_static_pods)
@@ -194,18 +209,6 @@ class _NodeRun:
 
     def _report(self, message: str) -> None:
         self._run.reporter.step(self._name, message)
-
-    def _warn_of_unmanaged_pods(self, pods: Iterable[Object]) -> None:
-        """They started after the checks. Stopping for them would let a CI system block every run."""
-        if names := [
-            meta.key_of(pod)
-            for pod in filter(pod_restarts.is_running, pods)
-            if self._is_outdated_here(pod) and not meta.controller_of(pod) and not pod_restarts.is_static(pod)
-        ]:
-            self._run.reporter.note(
-                "warning: these pods are evicted, and no controller will recreate them: "
-                + ", ".join(map(str, names))
-            )
 
     def _is_outdated_here(self, pod: Object) -> bool:
         return pod["spec"].get("nodeName") == self._name and self._change.is_outdated(pod)

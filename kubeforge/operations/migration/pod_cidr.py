@@ -181,6 +181,7 @@ class _Move:
         self._change_nodes()
         # Calico's pods can be anywhere, and a pod that was starting had not reported its address.
         pods = call(run.state, lambda api: api.list(PODS)).items
+        node_by_node.warn_of_unmanaged_pods(run.reporter, pods, self._is_outdated)
         for pod in filter(pod_restarts.is_static, pods):
             if pod_restarts.is_running(pod) and self._is_outdated(pod):
                 node_by_node.restart_static_pods(run.inventory, run.state, pod["spec"]["nodeName"], [pod])

@@ -14,7 +14,7 @@ import pytest
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import DAEMON_SETS, DEPLOYMENTS, NAMESPACES, NETWORK_POLICIES, NODES, PODS
-from kubeforge import errors
+from kubeforge import errors, progress
 from kubeforge.dev import launch
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
@@ -210,7 +210,7 @@ def test_calicos_block_in_another_nodes_range_is_vacated(site: Site, monkeypatch
         lambda _, pods: [pod for pod in pods if meta.uid_of(pod) == meta.uid_of(web)],
     )
 
-    node_by_node.call(site.state, lambda api: calico.follow_plan(api, 26, lambda *_: None))
+    node_by_node.call(site.state, lambda api: calico.follow_plan(api, 26, progress.SilentReporter()))
     assert f"{other}.64/26" in site.items(calico.RESERVATIONS)[0]["spec"]["reservedCIDRs"]
     assert [item["spec"]["node"] for item in site.items(calico.AFFINITIES)].count(second) == 3
     assert meta.annotations_of(site.call("get", NODES, first))[tunnel] == f"{own}.0"

@@ -349,6 +349,16 @@ def test_pod_without_a_controller_that_started_during_the_change_is_named(start:
     assert "no controller will recreate them: default/bare" in site.act(MOVE)
 
 
+def test_pod_without_a_controller_is_named_on_a_node_that_keeps_its_range(start: Start) -> None:
+    site = start(1)
+    spec = {"containers": [{"name": "c", "image": "i"}], "terminationGracePeriodSeconds": 0}
+    spec["nodeName"] = "unchanged"  # No simulated kubelet corrects this pod's address.
+    site.call(lambda api: api.create(PODS, {"metadata": {"name": "bare"}, "spec": spec}, "default"))
+    status = {"status": {"podIP": "10.128.3.7", "podIPs": [{"ip": "10.128.3.7"}]}}
+    site.call(lambda api: api.patch(PODS, "bare", status, "default", subresource="status"))
+    assert "no controller will recreate them: default/bare" in site.act(MOVE)
+
+
 def test_obstacles_and_risks_are_named_and_growing_touches_nothing(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
