@@ -65,7 +65,7 @@ def soak(site: Site, seconds: float, record: Path) -> None:
     steady = {series: values for series, values in samples.items() if len(values) >= max(3, most / 2)}
     for series, values in sorted(steady.items()):
         if series[2] != "PID":
-            print(*series, *(f"{floor:.0f}" for floor in usage.floors(values)), sep="\t")
+            print(*series, *(f"{median:.0f}" for median in usage.medians(values)), sep="\t")
     print(*site.journal_lines(_BUSY_STALL, since=started_at), sep="\n")
     assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
     assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Sequence
 
 from tests.e2e import machines
@@ -31,16 +32,16 @@ def of_units(servers: machines.Servers) -> dict[Series, float]:
     }
 
 
-def floors(samples: Sequence[float]) -> list[float]:
-    """The lowest value in each third. A leak raises that, and work in progress does not."""
+def medians(samples: Sequence[float]) -> list[float]:
+    """The median of each third. A leak raises that, but a burst or a client's restart does not move it."""
     size = len(samples)
-    return [min(samples[size * part // 3 : size * (part + 1) // 3]) for part in range(3)]
+    return [statistics.median(samples[size * part // 3 : size * (part + 1) // 3]) for part in range(3)]
 
 
 def keeps_growing(what: str, samples: Sequence[float]) -> bool:
     """A PID must not change at all, because a restart would hide a leak."""
     if what == "PID":
         return len(set(samples)) > 1
-    first, second, third = floors(samples)
+    first, second, third = medians(samples)
     amount, share = _TOLERANCES[what]
     return first < second < third and third - first > max(amount, share * first)
