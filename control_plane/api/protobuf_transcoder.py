@@ -122,14 +122,9 @@ fragment_cache: Final = memo.register_cache(_FragmentCache())
 @cache
 def message_transcoder(definition: str, only_field: str = "") -> Callable[[bytes], bytes]:
     """Returns the function that converts an object's JSON to its message, or to just `only_field`."""
-    layout = protobuf_table.layout(definition)
-    if only_field:
-        layout = protobuf_table.Layout(tuple(row for row in layout.rows if row.name == only_field), {})
-    types, fields = _compile_layout(layout, top=True)
+    types, fields = _compile_layout(top_level_layout(definition, only_field), top=True)
     encode = protobuf_encoder.fields_encoder(fields)
-    decode_fields = msgspec.json.Decoder(_typed_dict("Fields", types, total=False)).decode
-    if only_field == "metadata":
-        decode_fields = partial(projection.decode_through_metadata, decode_fields)
+    decode_fields = top_level_decoder(types)
 
     def transcode(data: bytes) -> bytes:
         try:
@@ -144,6 +139,32 @@ def message_transcoder(definition: str, only_field: str = "") -> Callable[[bytes
                 fragment_cache.cache_clear()
 
     return transcode
+
+
+def top_level_layout(definition: str, only_field: str) -> protobuf_table.Layout:
+    layout = protobuf_table.layout(definition)
+    if only_field:
+        return protobuf_table.Layout(tuple(row for row in layout.rows if row.name == only_field), {})
+    return layout
+
+
+def top_level_decoder(types: dict[str, Any]) -> Callable[[bytes], dict[str, Any]]:
+    """Returns the function that decodes these fields of an object, and skips the others."""
+    decode = msgspec.json.Decoder(_typed_dict("Fields", types, total=False)).decode
+    return partial(projection.decode_through_metadata, decode) if types.keys() == {"metadata"} else decode
+
+
+def differs_per_object(definition: str) -> bool:
+    return definition in _PER_OBJECT_MESSAGES
+
+
+def compile_copied_field(prefix: bytes, type_: schema.Type) -> tuple[Any, Encode] | None:
+    """The decoded type and the encoder of binary data or embedded JSON, or None for other fields."""
+    if type_.form == "map" and type_.element is not None and type_.element.form == "bytes":
+        return dict[str, bytes] | None, _binary_map_encoder(prefix)
+    if type_.form == "any":
+        return msgspec.Raw, _embedded_json_encoder(prefix)
+    return None
 
 
 def _compile_layout(layout: protobuf_table.Layout, *, top: bool) -> tuple[dict[str, Any], dict[str, Encode]]:
@@ -172,7 +193,7 @@ def _compile_field(field_number: int, type_: schema.Type, *, top: bool) -> tuple
     if type_.form == "object" and top and protobuf_table.has_layout(type_.definition):
         decoded_type, encoder = _compile_nested_message(prefix, type_.definition)
         return decoded_type | None, encoder
-    if type_.form == "list" and element is not None and element.definition in _PER_OBJECT_MESSAGES:
+    if type_.form == "list" and element is not None and differs_per_object(element.definition):
         decoded_type, encoder = _compile_nested_message(prefix, element.definition)
         list_type = list[decoded_type] | None  # type: ignore[valid-type]
 
@@ -183,10 +204,8 @@ def _compile_field(field_number: int, type_: schema.Type, *, top: bool) -> tuple
             decode_items = msgspec.json.Decoder(list_type).decode
             return msgspec.Raw, fragment_cache.cached_replica_encoder(decode_items, encode_items)
         return list_type, encode_items
-    if type_.form == "map" and element is not None and element.form == "bytes":
-        return dict[str, bytes] | None, _binary_map_encoder(prefix)
-    if type_.form == "any":
-        return msgspec.Raw, _embedded_json_encoder(prefix)
+    if copied_field := compile_copied_field(prefix, type_):
+        return copied_field
     if type_.form == "string":  # A string that differs from the previous object's is usually unique.
         return Any, protobuf_encoder.string_field_encoder(prefix)
     encode = protobuf_encoder.field_encoder(field_number, type_, False)

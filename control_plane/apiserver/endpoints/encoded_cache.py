@@ -76,6 +76,18 @@ class EncodedCache:
             for entry in entries
         ]
 
+    def find_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes | None]:
+        """Like ``peek_all``, but also returns the previous period's results, and keeps them for this one."""
+        results = self.peek_all(convert, entries)
+        if self._previous_period_items and not all(results):
+            with self._lock:
+                for index, entry in enumerate(entries):
+                    key = convert, entry.key
+                    if (item := self._previous_period_items.get(key)) and item[0] is entry.data:
+                        self._current_period_items[key] = self._previous_period_items.pop(key)
+                        results[index] = item[1]
+        return results
+
     def has_capacity(self, size: int) -> bool:
         return self.size_bytes + size + _ENTRY_OVERHEAD_BYTES <= self._max_bytes
 

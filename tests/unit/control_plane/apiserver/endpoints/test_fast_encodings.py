@@ -17,6 +17,7 @@ from control_plane.api import (
     conversion,
     projection,
     protobuf,
+    protobuf_columns,
     protobuf_encoder,
     protobuf_table,
     protobuf_transcoder,
@@ -25,7 +26,14 @@ from control_plane.api import (
 )
 from control_plane.apiserver import gzip_codec
 from control_plane.apiserver.apiextensions import columns
-from control_plane.apiserver.endpoints import encoded_cache, negotiation, representations, table, yaml_writer
+from control_plane.apiserver.endpoints import (
+    encoded_cache,
+    negotiation,
+    representations,
+    representations_protobuf,
+    table,
+    yaml_writer,
+)
 from control_plane.apiserver.registry import registries, strategies
 from control_plane.apiserver.storage import value
 from control_plane.apiserver.storage.cache import ResourceCache
@@ -101,6 +109,69 @@ def assert_same_messages(resource, objects):
         assert decode(protobuf_transcoder.message_transcoder(type_definition)(data)) == decode(encode(obj))
         metadata = protobuf_transcoder.message_transcoder(type_definition, "metadata")(data)
         assert metadata == encode({"metadata": obj["metadata"]})
+
+
+def with_nulls_and_unknown_fields(item: Any, type_: schema.Type, rng: random.Random) -> Any:
+    if type_.form == "list":
+        return [with_nulls_and_unknown_fields(element, type_.element, rng) for element in item]
+    if type_.form != "object" or item is None:
+        return item
+    fields = schema.fields_of_definition(type_.definition)
+    return {
+        name: with_nulls_and_unknown_fields(child, fields[name].type, rng) if rng.random() > 0.1 else None
+        for name, child in item.items()
+    } | rng.choice(({}, {"unknown": [1]}))
+
+
+def assert_columns_agree(resource, objects):
+    definition, texts = schema.definition_of(resource.gvk), list(map(msgspec.json.encode, objects))
+    transcode, encode = (
+        protobuf_transcoder.message_transcoder(definition),
+        protobuf_encoder.message_encoder(definition),
+    )
+    assert protobuf_columns.batch_transcoder(definition)(texts) == list(map(transcode, texts))
+    metadata = protobuf_columns.batch_transcoder(definition, "metadata")(texts)
+    assert metadata == [encode({"metadata": obj.get("metadata")}) for obj in objects]
+
+
+@pytest.mark.parametrize("resource", RESOURCES, ids=lambda resource: resource.kind)
+def test_columns_give_the_same_bytes_as_single_objects(resource, monkeypatch):
+    monkeypatch.setattr(protobuf_columns, "_MIN_VALUES", 2)
+    type_, rng = schema.type_of(schema.definition_of(resource.gvk)), random.Random(2)
+    objects = random_objects(resource)
+    assert_columns_agree(resource, objects)
+    assert_columns_agree(resource, objects[:1] * 3)
+    monkeypatch.setitem(SCALARS, "bytes", ("", "YQ=="))  # A line break sends the batch to the transcoder.
+    objects = [with_nulls_and_unknown_fields(random_value(type_, rng), type_, rng) for _ in range(12)]
+    assert_columns_agree(resource, [{}, *objects])
+
+
+def test_columns_keep_fields_apart_that_only_line_up_across_objects():
+    fields = [{"name": "a", "uid": "b"}, {"name": "c"}, {"uid": "d", "name": "e"}, {"uid": "f"}]
+    assert_columns_agree(BY_KIND["Pod"], [{"metadata": metadata} for metadata in fields * 4])
+
+
+@pytest.mark.parametrize("transform", ["", "PartialObjectMetadata"])
+async def test_protobuf_list_of_mixed_sizes_is_converted_once_while_it_is_in_use(transform, monkeypatch):
+    monkeypatch.setattr(encoded_cache, "shared_cache", cache := encoded_cache.EncodedCache())
+    rng, resource = random.Random(3), BY_KIND["ConfigMap"]
+    sizes = rng.choices((0, 9_000, 30_000, 120_000), (20, 20, 2, 1), k=250)
+    objects = [{"metadata": {"name": str(n)}, "data": {"a": "x" * size}} for n, size in enumerate(sizes)]
+    entries = [entry_of(obj, obj["metadata"]["name"]) for obj in objects]
+    form = negotiation.ResponseFormat(transform=transform)
+    renderer = representations_protobuf.ProtobufRenderer(resource.gvk, resource, form)
+    await renderer.prepare_initial_events(entries[::7])
+    messages = await renderer.encode_messages(entries)
+    expected = [{"metadata": obj["metadata"]} for obj in objects] if transform else objects
+    assert messages == [protobuf.encode_bare_message(obj, resource.gvk) for obj in expected]
+    for _ in range(3):
+        cache.expire()
+        assert list(map(id, await renderer.encode_messages(entries))) == list(map(id, messages))
+    cache.expire()
+    assert await renderer.encode_messages([entry_of(objects[1], "0")]) == [messages[1]]
+    cache.expire()
+    cache.expire()
+    assert cache.size_bytes == 0
 
 
 TOKEN_VOLUME = "kube-api-access-#####"
