@@ -28,6 +28,7 @@ V2_PROTOBUF_VALID: Final = "application/com.github.proto-openapi.spec.v2.v1.0+pr
 V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"
 
 _NAME = re.compile(rb'([\w.-]{1,1024})"')
+_REFERENCE: Final = re.compile(r'\$ref":"([^"]+)"')
 _VERSION: Final = "v1.37.0"
 _INFO: Final = {"title": "Kubernetes", "version": _VERSION}
 _BEARER_SECURITY_SCHEME: Final = {
@@ -264,19 +265,16 @@ def _source_digest() -> bytes:
 
 
 def _referenced_names(content: Any, prefix: str) -> Iterable[str]:
-    matches = map(_NAME.match, codec.encode(content).split(prefix.encode())[1:])
-    return [name.decode() for name in dict.fromkeys(match[1] for match in matches if match)]
+    names = re.findall(re.escape(prefix.encode()) + _NAME.pattern, codec.encode(content))
+    return [name.decode() for name in dict.fromkeys(names)]
 
 
 def _reachable_definitions(names: Iterable[str]) -> list[str]:
+    definitions = schema.definitions()
     visited: set[str] = set()
-    pending_names = list(names)
-    while pending_names:
-        name = pending_names.pop()
-        if name not in visited and name in schema.definitions():
-            visited.add(name)
-            text = codec.encode(schema.definitions()[name]).decode()
-            pending_names += re.findall(r'"\$ref":"([^"]+)"', text)
+    while new_names := (definitions.keys() & names) - visited:
+        visited |= new_names
+        names = _REFERENCE.findall(codec.encode([definitions[name] for name in new_names]).decode())
     return sorted(visited)
 
 
@@ -317,6 +315,8 @@ def _describe_schema(
 
 
 def _describe_property(field: meta.Object, description: str, prefix: str) -> meta.Object:
+    if "$ref" not in field and "items" not in field and "additionalProperties" not in field:
+        return {"description": description, **field} if description else field
     result: meta.Object = {"description": description} if description else {}
     for key, value in field.items():
         if key == "$ref":

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
-from control_plane.api import meta, schema, scheme
+from control_plane.api import memo, meta, schema, scheme
 from control_plane.apiserver.registry.catalog import Catalog
 
 PATCH_TYPES: Final = (
@@ -142,6 +142,7 @@ def path_items(catalog: Catalog, group: str, version: str) -> dict[str, meta.Obj
     return dict(sorted(result.items()))
 
 
+@memo.bounded_cache(16)
 def operation_id_group(group: str) -> str:
     """Returns the group's name in operation IDs, such as `RbacAuthorization` or `Core`."""
     segments = (group or "core").removesuffix(".k8s.io").split(".")
@@ -262,7 +263,7 @@ def _build_operation(
         "description": f"{_verb_description(verb)} {text}",
         "operationId": _operation_id(resource, operation_prefix, entry, all_namespaces),
         # An empty list is lost when a Go client writes the document again.
-        **({"parameters": [_query_parameter(name) for name in parameters]} if parameters else {}),
+        **({"parameters": list(map(_query_parameter, parameters))} if parameters else {}),
         "responses": _build_responses(codes, definition_name, media_types),
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": _gvk_extension(kind),
@@ -348,17 +349,14 @@ def _shared_parameter(name: str, resource: scheme.Resource) -> meta.Object:
     }
 
 
+@memo.bounded_cache(16)
 def _build_responses(
     codes: tuple[str, ...], definition_name: str, media_types: tuple[str, ...]
 ) -> meta.Object:
+    """The result is shared and must not be changed."""
     body: Any = _schema_reference(definition_name) if definition_name else {"type": "string"}
-    responses: meta.Object = {
-        code: {
-            "description": _CODES[code],
-            "content": {media_type: {"schema": body} for media_type in media_types},
-        }
-        for code in codes
-    }
+    content = {media_type: {"schema": body} for media_type in media_types}
+    responses: meta.Object = {code: {"description": _CODES[code], "content": content} for code in codes}
     return responses | {"401": {"description": _CODES["401"]}}
 
 
