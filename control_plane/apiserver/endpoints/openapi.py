@@ -265,8 +265,8 @@ def _source_digest() -> bytes:
 
 
 def _referenced_names(content: Any, prefix: str) -> Iterable[str]:
-    names = re.findall(re.escape(prefix.encode()) + _NAME.pattern, codec.encode(content))
-    return [name.decode() for name in dict.fromkeys(names)]
+    matches = map(_NAME.match, codec.encode(content).split(prefix.encode())[1:])
+    return [name.decode() for name in dict.fromkeys(match[1] for match in matches if match)]
 
 
 def _reachable_definitions(names: Iterable[str]) -> list[str]:
