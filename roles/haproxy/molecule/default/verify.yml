@@ -13,14 +13,15 @@
     ask: >-
       curl --silent --show-error --max-time 2 --cacert /etc/haproxy/kubernetes-ca.crt https://{{ kubeforge_address }}:6443/readyz
   tasks:
-    - name: Wait until both servers are up
+    - name: Wait until both servers are up and ready
       ansible.builtin.shell: |
         set -o pipefail
-        echo "show servers state kube-apiserver" | socat stdio /run/haproxy/admin.sock | awk '$6 == 2 {print $4}'
+        echo "show servers state kube-apiserver; show servers state readyz" |
+          socat stdio /run/haproxy/admin.sock | awk '$6 == 2 {print $4}'
       args: {executable: /bin/bash}
       register: __up
       changed_when: false
-      until: __up.stdout_lines | sort == ['h2', 'h3']
+      until: __up.stdout_lines | sort == ['h2', 'h2', 'h3', 'h3']
       retries: 20
       delay: 1
 

@@ -22,11 +22,15 @@
       ansible.builtin.include_tasks: ../../../../tests/molecule/component.yml
       vars: {component_unit: kubelet, component_user: root, component_port: 10248, component_scheme: http}
 
-    - name: Get the Node
+    - name: Wait until the Node is registered with its address
       ansible.builtin.command: "{{ curl }} {{ admin }} --fail {{ api }}/api/v1/nodes/{{ kubeforge_node_name }}"
       register: __node
       changed_when: false
-      failed_when: (__node.stdout | from_json).status.addresses | selectattr('type', 'eq', 'InternalIP') | map(attribute='address') | first != kubeforge_address
+      until: >-
+        __node.rc == 0 and
+        {'type': 'InternalIP', 'address': kubeforge_address} in (__node.stdout | from_json).status.addresses | default([])
+      retries: 26
+      delay: 1
 
     - name: Check the kubelet's certificate
       ansible.builtin.command: stat --format=%a --dereference /var/lib/kubelet/pki/kubelet-client-current.pem

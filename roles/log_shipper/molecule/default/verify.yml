@@ -13,14 +13,12 @@
       changed_when: false
       failed_when: __store.stdout != '600:root'
 
-    - name: Write a container's log
+    # Once a minute, a kubelet on this machine removes the logs of pods that it does not know.
+    - name: Write a container's log until it is spooled for the backend
       ansible.builtin.shell: |
         mkdir -p /var/log/pods/default_web_1/app
-        echo '2026-12-21T08:00:00Z stdout F hello' >/var/log/pods/default_web_1/app/0.log
-      changed_when: false
-
-    - name: Wait until the log is spooled for the backend
-      ansible.builtin.command: find /var/log/log-shipper/default_web_1/app -samefile /var/log/pods/default_web_1/app/0.log
+        echo '2026-12-21T08:00:00Z stdout F hello' >>/var/log/pods/default_web_1/app/0.log
+        find /var/log/log-shipper/default_web_1/app -samefile /var/log/pods/default_web_1/app/0.log
       register: __held
       changed_when: false
       until: __held.stdout != ''
