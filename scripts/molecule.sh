@@ -25,6 +25,7 @@ run_one() {
   else
     echo "molecule: $name FAILED after $((SECONDS - started)) s; the end of $logs/$name.log:"
     tail -n 40 "$logs/$name.log"
+    awk '/^TASK /{task=$0; sub(/ \*+$/, "", task)} /^(fatal|failed): /{print "molecule: " task; print}' "$logs/$name.log"
     return 1
   fi
 }
