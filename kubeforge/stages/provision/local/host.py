@@ -24,7 +24,7 @@ PACKAGES = {
 }
 """The program that must be found, and the Debian or Ubuntu package that has it."""
 
-APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-q", "--no-remove")
+APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-q", "--no-remove", "-oDPkg::Lock::Timeout=240")
 KEYRING_RELEASE = "trixie"
 """The oldest Debian release that has Ubuntu's keys (package ubuntu-keyring)."""
 
