@@ -65,11 +65,11 @@ def read(
     """Check a machine's services over SSH."""
     units = required_units(inventory, machine)
     try:
-        output = functions.run_on_machine(inventory, machine, state, units, request or functions.Request())
-        return msgspec.json.decode(output, type=Report)
+        report = functions.run_on_machine(inventory, machine, state, units, request or functions.Request())
+        return msgspec.convert(report, Report)
     except ssh.Unreachable as error:
         return Report(error=error.cause)
-    except msgspec.DecodeError as error:
+    except msgspec.ValidationError as error:
         return Report(error=f"the result of the checks cannot be read: {error}")
 
 

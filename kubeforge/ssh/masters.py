@@ -116,6 +116,7 @@ class _Pool:
         self._lock = threading.Lock()
         self._masters: list[Master] = []
         self._is_expiring = False
+        self.keepers: set[object] = set()
 
     def take(self, login: _Login) -> Master | None:
         with self._lock:
@@ -146,7 +147,8 @@ class _Pool:
     def _expire(self) -> None:
         while True:
             threading.Event().wait(IDLE_SECONDS / 4)
-            self.close_idle(IDLE_SECONDS)
+            if not self.keepers:
+                self.close_idle(IDLE_SECONDS)
             with self._lock:
                 if not self._masters:
                     self._is_expiring = False
@@ -159,6 +161,16 @@ _pool = _Pool()
 def close_idle() -> None:
     """Close the connections that nobody is using."""
     _pool.close_idle(0)
+
+
+@contextlib.contextmanager
+def keep_idle() -> Iterator[None]:
+    """Let no idle connection expire during the block, as while its machine waits for its turn."""
+    _pool.keepers.add(keeper := object())
+    try:
+        yield
+    finally:
+        _pool.keepers.remove(keeper)
 
 
 @contextlib.contextmanager

@@ -20,8 +20,9 @@ from pathlib import Path
 from kubeforge import errors
 from kubeforge.inventory import connection, model
 from kubeforge.operations.upgrade import draining, overlap, rollout, unfinished, waves
+from kubeforge.ssh import masters
 from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import ansible, records, rendered_calls, role_inputs, selection
+from kubeforge.stages.converge import ansible, programs, records, rendered_calls, role_inputs, selection
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.software import switching
 from kubeforge.state import local as states
@@ -156,11 +157,23 @@ class _Rollout:
                     records.save(self._state, name, inputs[name], calls_dir / name, selected.roles)
             if not (units := _read_deferred_units(deferred_dir)):
                 return frozenset(selected.machines)
-            with contextlib.closing(calls):
+            with (
+                masters.keep_idle(),
+                programs.keep_processes(self._rendered_workers(units), self._state.known_hosts),
+                contextlib.closing(calls),
+            ):
                 self._roll_out_waves(selected, units, self._step_variables("apply", deferred_dir), calls)
                 drifted_names = self._complete(selected.machines, calls)
             self.change_counts.update(calls.change_counts)
             return drifted_names
+
+    def _rendered_workers(self, units: Mapping[str, set[str]]) -> list[str]:
+        """Return the workers with held-back changes, unless one of them needs the playbook."""
+        workers = _workers_among(self._inventory, units)
+        is_rendered = all(
+            units[name] <= rendered_calls.UNITS and name not in self._drains for name in workers
+        )
+        return workers if is_rendered else []
 
     def _complete(self, names: Collection[str], calls: rendered_calls.RenderedCalls) -> frozenset[str]:
         """Run the playbook's last tasks, and return the machines that differ from their records."""
@@ -192,10 +205,7 @@ class _Rollout:
                 hint="remove that setting, or stop those pods and run the command again",
             )
         planned_waves, at_once = plan_waves(self._inventory, units, self._setting_switch), 1
-        workers = [name for wave in planned_waves if wave.kind == "workers" for name in wave.machines]
-        is_rendered = all(
-            units[name] <= rendered_calls.UNITS and name not in self._drains for name in workers
-        )
+        is_rendered = bool(self._rendered_workers(units))
         if is_rendered:
             at_once = min(_MAX_AT_ONCE, max(len(wave.machines) for wave in planned_waves))
             planned_waves = tuple(
@@ -268,14 +278,18 @@ def plan_waves(
     control-plane machine has tested. A switch to or from upstream's binaries goes one machine at a time."""
     if switch and not switch.is_only_minor_change:
         return waves.plan_waves(inventory.machines, names, 1, back=switch.nodes_first)
-    workers = [
+    workers = _workers_among(inventory, names)
+    batch = inventory.settings.upgrade.batch
+    first_waves = waves.plan_waves(inventory.machines, set(names) - set(workers[1:]), batch)
+    return (*first_waves, *waves.plan_waves(inventory.machines, workers[1:], batch))
+
+
+def _workers_among(inventory: model.Inventory, names: Collection[str]) -> list[str]:
+    return [
         machine.name
         for machine in inventory.machines
         if machine.name in names and waves.wave_kind(machine) == "workers"
     ]
-    batch = inventory.settings.upgrade.batch
-    first_waves = waves.plan_waves(inventory.machines, set(names) - set(workers[1:]), batch)
-    return (*first_waves, *waves.plan_waves(inventory.machines, workers[1:], batch))
 
 
 def api_port(inventory: model.Inventory) -> int:

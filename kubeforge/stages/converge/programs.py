@@ -6,7 +6,8 @@ import contextlib
 import functools
 import importlib.util
 import shlex
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -19,6 +20,9 @@ from kubeforge.ssh import framing, sessions
 _PROTOCOL_MODULE_PATH = (
     "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils/protocol.py"
 )
+_Key = tuple[str, Path]
+_MAX_IDLE_PROCESSES = 512
+"""Each one takes an ssh process and four file descriptors on this computer."""
 
 
 @functools.cache
@@ -40,6 +44,9 @@ class Process:
     def __init__(self, machine: str, command: framing.Command) -> None:
         self._machine, self._command = machine, command
 
+    def set_timeout(self, seconds: float) -> None:
+        self._command.channel.settimeout(seconds)
+
     def call(self, programs: Sequence[str], params: dict[str, Any], *, check: bool = False) -> dict[str, Any]:
         """Load `programs`, and return the result of the last one.
 
@@ -60,12 +67,74 @@ class Process:
         )
 
 
+class _IdleProcesses:
+    """The processes that `keep_processes` holds between two uses, each with the stack that ends it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._wanted: set[_Key] = set()
+        self._idle: dict[_Key, tuple[Process, contextlib.ExitStack]] = {}
+
+    def take(self, key: _Key, stack: contextlib.ExitStack) -> Process | None:
+        """Return the machine's idle process, which `stack` then owns."""
+        with self._lock:
+            if key not in self._idle:
+                return None
+            process, owner = self._idle.pop(key)
+        stack.push(owner)
+        return process
+
+    def put(self, key: _Key, process: Process, stack: contextlib.ExitStack) -> None:
+        """Take the process over from `stack`, if it is wanted."""
+        with self._lock:
+            if key in self._wanted and key not in self._idle and len(self._idle) < _MAX_IDLE_PROCESSES:
+                self._idle[key] = process, stack.pop_all()
+
+    @contextlib.contextmanager
+    def keep(self, keys: set[_Key]) -> Iterator[None]:
+        with self._lock:
+            self._wanted |= keys
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._wanted -= keys
+                owners = [self._idle.pop(key)[1] for key in keys & self._idle.keys()]
+            for owner in owners:
+                # An error drops the connection, so a machine that has stopped responding delays nothing.
+                with contextlib.suppress(InterruptedError, ssh.Unreachable), owner:
+                    raise InterruptedError
+
+
+_idle_processes = _IdleProcesses()
+
+
+def keep_processes(names: Iterable[str], known_hosts: Path) -> contextlib.AbstractContextManager[None]:
+    """Let `start` reuse one process on each of these machines, until its last use or the end of the block."""
+    return _idle_processes.keep({(name, known_hosts) for name in names})
+
+
 @contextlib.contextmanager
-def start(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator[Process]:
-    """Yield a process that exits after the block. `timeout` is the limit for each call, in seconds.
+def start(
+    machine: model.Machine, known_hosts: Path, timeout: float, *, is_last_use: bool = False
+) -> Iterator[Process]:
+    """Yield a process that exits after the block, unless it is kept. `timeout` limits each call, in seconds.
 
     Raises: ssh.Unreachable, also if the connection breaks within the block.
     """
+    key = machine.name, known_hosts
+    with contextlib.ExitStack() as stack:
+        process = _idle_processes.take(key, stack) or stack.enter_context(
+            _new_process(machine, known_hosts, timeout)
+        )
+        process.set_timeout(timeout)
+        yield process
+        if not is_last_use:
+            _idle_processes.put(key, process, stack)
+
+
+@contextlib.contextmanager
+def _new_process(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator[Process]:
     python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
     script = (
         f"{python} -I -c {shlex.quote(_load_protocol_module().START)}"  # It can be `/usr/bin/env python3`.

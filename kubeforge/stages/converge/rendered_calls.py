@@ -120,7 +120,9 @@ class RenderedCalls:
         settings = rollout and {**rollout, "address": machine.address}
         for is_last_attempt in (False, True):
             try:
-                with programs.start(machine, self._state.known_hosts, _CALL_SECONDS) as process:
+                with programs.start(
+                    machine, self._state.known_hosts, _CALL_SECONDS, is_last_use=not rollout
+                ) as process:
                     while pending:
                         call = pending[0]
                         params = call.params | {"rollout": settings}

@@ -6,29 +6,15 @@ on the release that a machine runs. They run there because the admin host may re
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
-from kubeforge import resources
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
+from kubeforge.stages.converge import programs
 from kubeforge.state import local as states
-
-_PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
-_DIRECTORY = f"playbooks/collections/{_PACKAGE.replace('.', '/')}"
-_LOADER = """\
-import json, sys, types
-package_name, sources, arguments = json.loads({!r})
-package = sys.modules[package_name] = types.ModuleType(package_name)
-for name, source in sources.items():
-    module = sys.modules[name] = types.ModuleType(name)
-    exec(compile(source, name, "exec"), vars(module))
-    setattr(package, name, module)
-package.function_checks.main(*arguments)
-"""
 
 
 class Function(NamedTuple):
@@ -117,22 +103,13 @@ def hint(check: str) -> str:
     return "; ".join(filter(None, (FUNCTIONS[name].advice, skip_hint)))
 
 
-def program(address: str, units: Sequence[str], request: Request) -> str:
-    """Return a Python program that checks these units, and prints a JSON report."""
-    sources = {
-        name: resources.path(f"{_DIRECTORY}/{name}.py").read_text()
-        for name in ("service_checks", "function_checks")
-    }
-    return _LOADER.format(json.dumps([_PACKAGE, sources, [address, units, msgspec.to_builtins(request)]]))
-
-
 def run_on_machine(
     inventory: model.Inventory,
     machine: model.Machine,
     state: states.ClusterState,
     units: Sequence[str],
     request: Request,
-) -> str:
+) -> dict[str, Any]:
     """Return the report on a machine's units. The token travels on standard input, so `ps` does not show it.
 
     Raises: ssh.Unreachable.
@@ -140,7 +117,9 @@ def run_on_machine(
     request = msgspec.structs.replace(
         request, node=machine.name, skip=(*request.skip, *inventory.settings.upgrade.skip_checks)
     )
-    with ssh.connect(machine, state.known_hosts) as client:
-        return ssh.run_as_root(
-            client, machine, "/usr/bin/python3 -I -", program(machine.address, units, request)
-        )
+    params = {"address": machine.address, "units": units, "request": msgspec.to_builtins(request)}
+    with programs.start(machine, state.known_hosts, ssh.SCRIPT_TIMEOUT_SECONDS) as process:
+        report = process.call(("function_checks",), params)
+    if report.get("failed"):
+        raise ssh.Unreachable(machine.name, report["msg"].strip().rpartition("\n")[2], "check the machine")
+    return report

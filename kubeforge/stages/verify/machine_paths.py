@@ -7,7 +7,6 @@ A real webhook would need a cluster-wide configuration, which a killed run would
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Collection
 
 from control_plane.api import errors as api_errors
@@ -116,7 +115,7 @@ def _check_machine(
         return []
     request = functions.Request(probe=probe, wait_seconds=_ATTEMPT_SECONDS, functions_only=True)
     try:
-        services = json.loads(functions.run_on_machine(inventory, machine, state, units, request))["services"]
+        services = functions.run_on_machine(inventory, machine, state, units, request)["services"]
     except ssh.Unreachable as error:
         raise errors.VerifyError(
             f"{machine.name} cannot be verified: {error.cause}", hint="see: kubeforge status"

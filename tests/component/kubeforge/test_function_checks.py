@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import protocol
 from ansible_collections.kubeforge.machine.plugins.remote import function_checks, health, service_checks
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -174,12 +175,14 @@ def test_program_runs_on_the_python_of_a_machine_and_reports_functions(tmp_path:
             f"#!/bin/sh\nprintf 'LoadState=loaded\\nActiveState=active\\nMainPID={process.pid}\\n'\n"
         )
         (tmp_path / "systemctl").chmod(0o755)
-        program = functions.program(
-            "127.0.0.1", ["kube-controller-manager"], functions.Request(functions_only=True)
-        )
+        request = msgspec.to_builtins(functions.Request(functions_only=True))
+        params = {"address": "127.0.0.1", "units": ["kube-controller-manager"], "request": request}
         output = subprocess.check_output(
-            ["/usr/bin/python3", "-I", "-"], input=program.encode(), env={"PATH": str(tmp_path)}
+            ["/usr/bin/python3", "-I", "-c", protocol.START],
+            input=protocol.encode_request(("function_checks",), params, check=False),
+            env={"PATH": str(tmp_path)},
         )
         process.communicate(b"\n")
-    service = msgspec.json.decode(output, type=service_health.Report).services["kube-controller-manager"]
+    report = msgspec.convert(protocol.parse_result(output.decode()), service_health.Report)
+    service = report.services["kube-controller-manager"]
     assert set(service.functions.values()) == {"", "cronjob-controller is turned off"}

@@ -15,6 +15,7 @@ import json
 import re
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent import futures
@@ -300,14 +301,14 @@ def results_of(service: Service, request: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def main(address: str, names: list[str], request: dict[str, Any]) -> None:
-    """Print the report on these units."""
-    slowdown = service_checks.slowdown_factor(time.process_time())
-    report = service_checks.check_installed_units(
-        address,
-        names,
-        slowdown,
-        functools.partial(results_of, request=request),
-        functions_only=request.get("functions_only", False),
+def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
+    """Return the report on the `units`."""
+    # The process may serve many requests, and its later work says nothing about the CPU's speed.
+    startup_seconds = vars(sys.modules["__main__"]).setdefault("startup_seconds", time.process_time())
+    return service_checks.check_installed_units(
+        params["address"],
+        params["units"],
+        service_checks.slowdown_factor(startup_seconds),
+        functools.partial(results_of, request=params["request"]),
+        functions_only=params["request"].get("functions_only", False),
     )
-    print(json.dumps(report))

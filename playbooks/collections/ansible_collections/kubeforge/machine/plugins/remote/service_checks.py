@@ -1,7 +1,6 @@
 """Checks that each service on this machine does its job. Rollouts and `kubeforge status` share these checks.
 
-They use only what every release and upstream's binaries serve, and they change nothing. The admin host also
-sends this file with `function_checks.py` (`kubeforge.stages.verify.functions`), so it imports no others.
+They use only what every release and upstream's binaries serve, and they change nothing.
 """
 
 from __future__ import annotations
