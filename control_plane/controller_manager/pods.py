@@ -167,9 +167,11 @@ def is_namespace_terminating(error: StatusError) -> bool:
     return any(cause.get("reason") == "NamespaceTerminating" for cause in causes)
 
 
-async def run_batch(indexes: range, action: Callable[[int], Awaitable[object]], clock: Clock) -> None:
-    """Runs ``action`` for every index, ``MAX_CONCURRENT_REQUESTS`` at a time, and raises the first error."""
-    slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+async def run_batch(
+    indexes: range, action: Callable[[int], Awaitable[object]], clock: Clock, concurrency: int
+) -> None:
+    """Runs ``action`` for every index, ``concurrency`` at a time, and raises the first error."""
+    slots = asyncio.Semaphore(concurrency)
 
     async def run_action(index: int) -> None:
         async with slots, release_if_slow(slots, clock):
@@ -186,6 +188,7 @@ async def slow_start_batch(
     first_batch: int = 1,
     *,
     clock: Clock | None = None,
+    concurrency: Callable[[], int] = lambda: MAX_CONCURRENT_REQUESTS,
 ) -> None:
     """Runs ``action(0..count-1)`` in batches that double while all succeed.
 
@@ -194,6 +197,7 @@ async def slow_start_batch(
     """
     completed_count, size = 0, min(count, first_batch)
     while size > 0:
-        await run_batch(range(completed_count, completed_count + size), action, clock or RealClock())
+        indexes = range(completed_count, completed_count + size)
+        await run_batch(indexes, action, clock or RealClock(), concurrency())
         completed_count += size
         size = min(2 * size, count - completed_count)

@@ -14,12 +14,16 @@ from control_plane.api.meta import ObjectKey, key_of, uid_of
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.pods import (
+    MAX_CONCURRENT_REQUESTS,
     PodControl,
     is_namespace_terminating,
     run_batch,
     slow_start_batch,
 )
 from control_plane.lib.clock import Clock, RealClock
+
+#: The requests in flight that the owners of one controller divide among them, and the smallest share.
+_SHARED_REQUESTS, _MIN_REQUESTS = 16, 2
 
 
 class PodBatches:
@@ -39,6 +43,7 @@ class PodBatches:
         self._expectations = expectations
         self._pod_informer = pods
         self._clock = clock or RealClock()
+        self._scaling_owners = 0
 
     async def apply(
         self,
@@ -55,12 +60,20 @@ class PodBatches:
         if not create and not delete:
             return
         self._expectations.expect(key_of(owner), len(create), [uid_of(pod) for pod in delete])
+        self._scaling_owners += 1
         try:
             await self._create_pods(owner, create, on_created)
         except Exception:
             await asyncio.gather(self._delete_pods(owner, delete), return_exceptions=True)
             raise
-        await self._delete_pods(owner, delete)
+        else:
+            await self._delete_pods(owner, delete)
+        finally:
+            self._scaling_owners -= 1
+
+    def _concurrency(self) -> int:
+        """Returns an owner's share. With a common semaphore, it would wait for other owners' webhooks."""
+        return max(_MIN_REQUESTS, min(_SHARED_REQUESTS // self._scaling_owners, MAX_CONCURRENT_REQUESTS))
 
     async def _create_pods(
         self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod], on_created: Callable[[v1.Pod], None]
@@ -82,13 +95,18 @@ class PodBatches:
                 on_created(created_pod)
 
         try:
-            await slow_start_batch(len(pods), create_pod, clock=self._clock)
+            await slow_start_batch(len(pods), create_pod, clock=self._clock, concurrency=self._concurrency)
         finally:
             for _ in range(len(pods) - attempted_count):
                 self._expectations.creation_observed(key)
 
     async def _delete_pods(self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod]) -> None:
-        await run_batch(range(len(pods)), lambda index: self._delete_pod(owner, pods[index]), self._clock)
+        await run_batch(
+            range(len(pods)),
+            lambda index: self._delete_pod(owner, pods[index]),
+            self._clock,
+            self._concurrency(),
+        )
 
     async def _delete_pod(self, owner: v1.PartialObjectMetadata, pod: v1.Pod) -> None:
         try:
