@@ -200,7 +200,7 @@
       tags: [always, wait]
     - name: Remove what is no longer wanted
       kubeforge.machine.prune:
-        features: "{{ kubeforge_feature_table }}"
+        features: "{{ kubeforge_feature_table_json }}"
         wanted: "{{ kubeforge_features }}"
         volume_directory: "{{ node_storage_path if 'node-storage' in kubeforge_features else '' }}"
         held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"

@@ -32,6 +32,7 @@ _AUTHENTICATION_SECONDS = 60.0
 _SESSION_SECONDS = 60.0
 _ASKPASS = Path(__file__).with_name("askpass.sh")
 _socket_numbers = itertools.count()
+_key_exchanges_lock = threading.Lock()
 
 
 class _Login(msgspec.Struct, frozen=True):
@@ -271,7 +272,8 @@ def _has_slow_default_key_exchange(machine: model.Machine, login: _Login) -> boo
 
     OpenSSH 9.0 to 9.8 prefer it, and need 90 ms of CPU time for it, which is most of a login.
     """
-    built_in = _built_in_key_exchanges(login.command[0])
+    with _key_exchanges_lock:  # Parallel logins would all miss the cache, and each would start ssh.
+        built_in = _built_in_key_exchanges(login.command[0])
     if any("kexalgorithms" in argument.lower() for argument in login.command):
         return False
     return built_in.startswith("sntrup761") and (

@@ -176,6 +176,8 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_adopted_files": [f"pki/{name}" for name in state.adopted_files()],
         **network_plugins.ansible_variables(settings),
         "kubeforge_feature_table": _feature_table(),
+        # As a task's argument, each of the table's values would be templated and copied for every machine.
+        "kubeforge_feature_table_json": msgspec.json.encode(_feature_table()).decode(),
         # An adoption can be undone, so its machines begin to record their files once it is finished.
         "kubeforge_keeps_records": not state.adoption_file.exists(),
         **gateway_variables(inventory, state),

@@ -19,7 +19,7 @@ import jinja2
 from ansible._internal._templating import _jinja_bits
 from ansible.plugins.callback import CallbackBase
 from ansible.plugins.loader import connection_loader, filter_loader, shell_loader, test_loader
-from ansible_collections.kubeforge.machine.plugins.plugin_utils import idle, threads
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import idle, template_variables, threads
 
 DOCUMENTATION = """
 name: preload
@@ -72,6 +72,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         shell_loader.get("sh", class_only=True)
         base_dir = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         cache_compiled_templates(Path(base_dir) / "kubeforge" / "templates")
+        template_variables.wrap_on_first_use()
         # Keep the forks' garbage collector from touching, and so copying, shared memory pages.
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)
