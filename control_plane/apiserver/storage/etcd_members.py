@@ -4,8 +4,8 @@ All calls go to one member. A failed or slow call starts a race in which every m
 read, and the first to respond wins. The current member has a head start if it was only slow. Its pending
 calls are resent to the winner, and their first outcome is unknown (``Response.doubtful``).
 
-Failover takes at most 0.7 s for a silent member and is immediate for a broken connection. Reads serve as
-probes because etcd rejects gRPC pings that are less than 5 s apart.
+Failover takes at most 0.7 s for a silent member, unless the event loop is overloaded, and is immediate for a
+broken connection. Reads serve as probes because etcd rejects gRPC pings that are less than 5 s apart.
 
 Source: etcd.io client design; gRPC keepalive.
 """
@@ -17,6 +17,7 @@ import contextlib
 import logging
 import random
 import ssl
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
@@ -338,9 +339,14 @@ class Members:
     # -- monitoring the current member
 
     async def _monitor_member(self) -> None:
+        # A call's age counts in ticks, which stretch while this process is too busy to read responses.
+        # A race would then only hold up all calls, and release them in a burst.
+        tick_times = deque([0.0] * (round(MAX_SUSPECT_AFTER / _TICK) + 1))
         while True:
             await asyncio.sleep(_TICK)
             now = self._loop.time()
+            tick_times.appendleft(now)
+            tick_times.pop()
             if self._selection_task is not None:
                 continue
             if now - self._last_selection_time > _SUSPICION_RESET_SECONDS:
@@ -348,7 +354,7 @@ class Members:
             oldest_call_time = next(iter(self.current.in_flight_calls.values()), None)
             if oldest_call_time is not None:
                 if (
-                    now - oldest_call_time > self._suspect_after_seconds
+                    oldest_call_time < tick_times[round(self._suspect_after_seconds / _TICK)]
                     and now - self._last_selection_time > self._suspect_after_seconds
                 ):
                     self._start_member_selection(
