@@ -7,7 +7,8 @@ It needs kwok, clusterloader, etcd 3.5.13 or newer, and upstream's three compone
 Each size gets a new cluster, and a side stops at the first size at which it misses an SLO: a p99 of 1 s for
 each kind of single-object call, of 30 s for lists and of 5 s for pod startup, and no node becomes NotReady.
 Upstream relies on its clients' rate limits to avoid overload, so after a miss it first tries the next of
---client-qps. The exit code is 1 if a run ended without a verdict.
+--client-qps. With --search, each side then doubles or bisects its size until its limit is known to within
+25 %, or --minutes are over. The exit code is 1 if a run ended without a verdict.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from pathlib import Path
 import compare
 import measure
 from comparison.side import Failure
-from density import clusterloader, processes, trial
+from density import clusterloader, processes, search, trial
 
 TITLES = {"ours": "KubeForge", "peer": "Upstream"}
 #: With an older etcd, upstream's API server cannot serve consistent lists from its cache.
@@ -63,7 +64,7 @@ def describe_largest_size(results: dict[int, trial.Result]) -> str:
     largest = max((nodes for nodes, result in results.items() if result.holds), default=0)
     missed = [nodes for nodes, result in results.items() if result.misses]
     held = f"met the SLOs with {largest:,} nodes" if largest else "met the SLOs at no size"
-    return held + (f", and missed them with {missed[0]:,}." if missed else ". Its limit was not found.")
+    return held + (f", and missed them with {min(missed):,}." if missed else ". Its limit was not found.")
 
 
 def check_programs(options: argparse.Namespace) -> dict[str, str]:
@@ -90,6 +91,7 @@ def parse_options() -> argparse.Namespace:
     add("--density-test", type=absolute, required=True, help="ClusterLoader2's directory testing/density")
     add("--kwok-stages", type=absolute, required=True, help="KWOK's directory kustomize/stage")
     add("--nodes", nargs="+", type=int, default=[1000], help="cluster sizes, in multiples of 100")
+    add("--search", action="store_true", help="after --nodes, search for each side's largest size")
     add("--pods-per-node", type=int, default=30, help="default: 30, as in the test")
     add(
         "--latency-pods",
@@ -136,6 +138,24 @@ def run_trial(setup: processes.Setup, options: argparse.Namespace, end: float) -
     return result
 
 
+def plan_runs(
+    results: dict[str, dict[int, trial.Result]], options: argparse.Namespace
+) -> Iterator[tuple[str, int]]:
+    """Yields the side and size of each run. The sides take turns, and the caller adds to ``results``."""
+    for nodes in sorted(set(options.nodes)):
+        for side, runs in results.items():
+            if all(result.holds for result in runs.values()):
+                yield side, nodes
+    searching = list(results) if options.search else []
+    while searching:
+        side = searching.pop(0)
+        holds = {nodes: result.holds for nodes, result in results[side].items()}
+        size = search.next_size(holds, clusterloader.NODES_PER_NAMESPACE, MAX_NODES)
+        if size and not any(result.unfinished for result in results[side].values()):
+            yield side, size
+            searching.append(side)
+
+
 def main() -> int:
     options = parse_options()
     try:
@@ -151,20 +171,18 @@ def main() -> int:
         side: {} for side in TITLES if options.only in (None, side)
     }
     limits = sorted(set(options.client_qps), reverse=True)
-    for nodes in sorted(set(options.nodes)):
-        for side, runs in results.items():
-            if time.monotonic() > end or not all(result.holds for result in runs.values()):
-                continue
+    for side, nodes in plan_runs(results, options):
+        if time.monotonic() > end:
+            break
+        runs = results[side]
+        runs[nodes] = run_trial(processes.Setup(side, nodes, limits[0]), options, end)
+        while side == "peer" and runs[nodes].misses and len(limits) > 1:
+            print_table(nodes, results)
+            del limits[0]
             runs[nodes] = run_trial(processes.Setup(side, nodes, limits[0]), options, end)
-            while side == "peer" and runs[nodes].misses and len(limits) > 1:
-                print_table(nodes, results)
-                del limits[0]
-                runs[nodes] = run_trial(processes.Setup(side, nodes, limits[0]), options, end)
-            if options.out:
-                content = json.dumps(
-                    {"conditions": conditions, **results}, indent=1, default=dataclasses.asdict
-                )
-                options.out.write_text(content + "\n")
+        if options.out:
+            content = json.dumps({"conditions": conditions, **results}, indent=1, default=dataclasses.asdict)
+            options.out.write_text(content + "\n")
         print_table(nodes, results)
     for side, runs in results.items():
         print(TITLES[side], describe_largest_size(runs))

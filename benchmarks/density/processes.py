@@ -152,7 +152,7 @@ def _start_kwok(processes: Processes, nodes: int, options: argparse.Namespace) -
     processes.start_service("kwok", [*LOAD_TOOL_PREFIX, program, "--v=WARN", *flags])
 
 
-def create_nodes(server: RunningServer, numbers: range, total: int) -> None:
+def create_nodes(send: client.Send, numbers: range, total: int) -> None:
     """Creates nodes that become Ready when KWOK reports their status."""
     # With this annotation, the TTL controller has no backlog when the test starts.
     ttl = next((seconds for limit, seconds in _TTL_BY_CLUSTER_SIZE if total <= limit), 300)
@@ -162,5 +162,4 @@ def create_nodes(server: RunningServer, numbers: range, total: int) -> None:
         node["metadata"]["annotations"] = {"node.alpha.kubernetes.io/ttl": str(ttl)}
         del node["status"]["conditions"]
         nodes.append({**node, "spec": {"podCIDR": f"10.{128 + number // 256}.{number % 256}.0/24"}})
-    with client.job_sender(server) as send:
-        send(client.Job(create_requests(nodes), clients=8))
+    send(client.Job(create_requests(nodes), clients=8))

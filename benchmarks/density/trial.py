@@ -5,19 +5,23 @@ from __future__ import annotations
 import argparse
 import http.client
 import math
+import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import measure
+from comparison import client
 from comparison.side import Failure, cpu_seconds
 
 from density import clusterloader, processes, slos
 from density.observer import Observer
 
 _DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
-_NODE_BATCH = 500
+_CLOSED_WATCHES = re.compile(r"^apiserver_terminated_watchers_total\S* (\S+)", re.MULTILINE)
+_NODE_BATCH = 20
+_MAX_STARTING_NODES = 300
 _HOPELESS_CALL_SECONDS = 10
 #: With this many slow writes, if they are a tenth of all so far, their p99 is not going to meet the SLO.
 _HOPELESS_SLOW_CALLS = 10
@@ -80,12 +84,17 @@ class _Trial:
     gives_up_early: bool = False
 
     def register_nodes(self, nodes: int) -> None:
-        began = time.monotonic()
-        for first in range(0, nodes, _NODE_BATCH):
-            self._wait_for_nodes(first - _NODE_BATCH)
-            processes.create_nodes(self.cluster.server, range(first, min(nodes, first + _NODE_BATCH)), nodes)
+        """Spreads the nodes over at least one renewal interval.
+
+        A Lease keeps the phase of its creation, so a faster server would otherwise get renewals in bursts.
+        """
+        with client.job_sender(self.cluster.server) as send:
+            for first in range(0, nodes, _NODE_BATCH):
+                self._wait_for_nodes(first - _MAX_STARTING_NODES)
+                next_batch = time.monotonic() + processes.LEASE_RENEWAL_SECONDS * _NODE_BATCH / nodes
+                processes.create_nodes(send, range(first, first + _NODE_BATCH), nodes)
+                time.sleep(max(0, next_batch - time.monotonic()))
         self._wait_for_nodes(nodes)
-        self.result.figures["Until the nodes are Ready (s)"] = time.monotonic() - began
 
     def warm_up(self) -> None:
         """Waits until the controllers and the scheduler can run a Deployment."""
@@ -101,7 +110,7 @@ class _Trial:
         metrics = self._read_metrics()
         cpu = {name: cpu_seconds(pid) for name, pid in cluster.pids.items()}
         self.observer.latencies.clear()
-        self.gives_up_early = nodes > min(options.nodes)  # The smallest size is compared even after a miss.
+        self.gives_up_early = nodes != min(options.nodes)  # The first size is compared even after a miss.
         loader = cluster.start("clusterloader", [*processes.LOAD_TOOL_PREFIX, *command])
 
         def wait(condition: Callable[[], bool], description: str) -> float:
@@ -118,8 +127,11 @@ class _Trial:
         memory = {name: measure.memory_mib(cluster.pids[name]) for name in processes.COMPONENTS}
         figures["Duration of the test (s)"] = wait(lambda: False, "the end of the test") - began
         cpu = {name: cpu_seconds(pid) - cpu[name] for name, pid in cluster.pids.items()}
-        self._record_calls(slos.calls_between(metrics, self._read_metrics()))
+        final_metrics = self._read_metrics()
+        self._record_calls(slos.calls_between(metrics, final_metrics))
         self._record_startup()
+        # KWOK reopens a watch at resourceVersion 0, and then fails to start the pending pods a second time.
+        figures["Watches closed as too slow"] = sum(map(float, _CLOSED_WATCHES.findall(final_metrics)))
         figures["Errors in KWOK's log"] = cluster.log("kwok").count('"level":"ERROR"')
         for title, values in (("CPU of {} (s)", cpu), ("RSS of {} (MiB)", memory)):
             figures |= {title.format(name): value for name, value in sorted(values.items())}

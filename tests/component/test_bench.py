@@ -86,3 +86,20 @@ def test_kwok_benchmark_computes_p99_from_the_calls_during_the_test():
     calls = slos["calls_between"](metrics(900, 900, 900), metrics(998, 1000, 1000))
     results = {str(call): (slos["p99"]([buckets]), call.limit) for call, buckets in calls.items()}
     assert results == {"POST pods": (1.5, 1), "LIST pods": (1.5, 30)}
+
+
+@pytest.mark.parametrize(
+    ("limit", "sizes"),
+    [
+        (0, [1000, 500, 200, 100]),
+        (750, [1000, 500, 700, 800]),
+        (2600, [1000, 2000, 4000, 3000, 2500]),
+        (9000, [1000, 2000, 4000, 5000]),
+    ],
+)
+def test_kwok_benchmark_doubles_and_then_bisects_the_size(limit, sizes):
+    next_size = runpy.run_path(str(SCRIPT.with_name("density") / "search.py"))["next_size"]
+    holds = {}
+    for size, following in zip(sizes, [*sizes[1:], None], strict=True):
+        holds[size] = size <= limit
+        assert next_size(holds, 100, 5000) == following
