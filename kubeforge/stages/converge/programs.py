@@ -21,6 +21,7 @@ _PROTOCOL_MODULE_PATH = (
     "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils/protocol.py"
 )
 _Key = tuple[str, Path]
+_PROBE_SECONDS = 5.0
 _MAX_IDLE_PROCESSES = 512
 """Each one takes an ssh process and four file descriptors on this computer."""
 
@@ -52,8 +53,15 @@ class Process:
 
         Raises: ssh.Unreachable.
         """
+        return self._exchange(_load_protocol_module().encode_request(tuple(programs), params, check=check))
+
+    def probe(self) -> None:
+        """Wait for the response to an empty request. Raises: ssh.Unreachable."""
+        self._exchange(_load_protocol_module().PROBE)
+
+    def _exchange(self, request: bytes) -> dict[str, Any]:
         protocol = _load_protocol_module()
-        self._command.send(f"{protocol.encode_request(tuple(programs), params, check=check).decode()}\n")
+        self._command.send(f"{request.decode()}\n")
         for line in self._command.stdout:
             text = line.decode(errors="replace")
             if text.endswith("\n") and (result := protocol.parse_result(text)) is not None:
@@ -76,13 +84,17 @@ class _IdleProcesses:
         self._idle: dict[_Key, tuple[Process, contextlib.ExitStack]] = {}
 
     def take(self, key: _Key, stack: contextlib.ExitStack) -> Process | None:
-        """Return the machine's idle process, which `stack` then owns."""
+        """Return the machine's idle process if it still responds. `stack` then owns it."""
         with self._lock:
             if key not in self._idle:
                 return None
             process, owner = self._idle.pop(key)
-        stack.push(owner)
-        return process
+        with contextlib.suppress(ssh.Unreachable), owner:
+            process.set_timeout(_PROBE_SECONDS)
+            process.probe()
+            stack.push(owner.pop_all())
+            return process
+        return None
 
     def put(self, key: _Key, process: Process, stack: contextlib.ExitStack) -> None:
         """Take the process over from `stack`, if it is wanted."""
@@ -135,7 +147,7 @@ def start(
 
 @contextlib.contextmanager
 def _new_process(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator[Process]:
-    python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
+    python = _load_protocol_module().interpreter(machine.variables.get("ansible_python_interpreter"))
     script = (
         f"{python} -I -c {shlex.quote(_load_protocol_module().START)}"  # It can be `/usr/bin/env python3`.
     )

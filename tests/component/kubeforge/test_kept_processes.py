@@ -72,13 +72,17 @@ def test_interrupt_ends_the_kept_process(worker):
     eventually(lambda: worker.processes() == [False], "the process to exit")
 
 
-def test_process_whose_connection_broke_is_reported_and_then_replaced(worker):
+def test_process_whose_connection_broke_while_it_was_idle_is_replaced(worker):
     with worker.keep_process():
         worker.call()
         worker.server.stop()
         worker.server.start()
-        with pytest.raises(ssh.Unreachable, match="the connection broke"):
-            worker.call()
         worker.call()
         worker.call()
         assert len(worker.processes()) == 2
+
+
+@pytest.mark.parametrize("interpreter", ["auto", "auto_silent", "{{ python }}"])
+def test_interpreter_that_only_ansible_can_resolve_means_the_distribution_python(worker, interpreter):
+    worker.machine = worker.server.machine(ansible_user="root", ansible_python_interpreter=interpreter)
+    worker.call()

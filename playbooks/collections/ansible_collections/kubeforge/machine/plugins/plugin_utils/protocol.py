@@ -25,6 +25,8 @@ START = ";".join(
     )
 )
 """The script for `python3 -c`, which executes each line of its standard input as a request."""
+PROBE = base64.b64encode(zlib.compress(f"print('\\n{MARK}{{}}', flush=True)".encode()))
+"""A request that does nothing."""
 PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
 IMPORT = re.compile(rf"from {re.escape(PACKAGE)}(?:\.(\w+))? import (\([^)]*\)|.*)")
 FRAME = """
@@ -61,6 +63,12 @@ except Exception:
     result = {"failed": True, "msg": "unexpected: " + traceback.format_exc()}
 print("\\n" + MARK + json.dumps(result), flush=True)
 """
+
+
+def interpreter(configured: object) -> str:
+    """Return the command for Python. The distribution's stands in for a discovery mode or a template."""
+    command = str(configured or "auto")
+    return "/usr/bin/python3" if re.search(r"^auto(_legacy)?(_silent)?$|{[{%]", command) else command
 
 
 def _collect_sources(name: str, collected_sources: dict[str, str]) -> None:

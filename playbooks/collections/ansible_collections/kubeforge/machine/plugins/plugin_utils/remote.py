@@ -24,6 +24,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import (
     START,
     encode_request,
+    interpreter,
     parse_result,
     program_sources,
 )
@@ -55,7 +56,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
     def remote(self, params: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         """Run the programs on the machine and return the result of the last one's `run`."""
         data = encode_request(self.programs, params, check=bool(self._task.check_mode))
-        python = variables.get("ansible_python_interpreter") or "/usr/bin/python3"
+        python = interpreter(self._templar.template(variables.get("ansible_python_interpreter")))
         with resident.prefer_resident_process(self._connection):
             exec_result = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
         if (result := parse_result(exec_result["stdout"])) is not None:
