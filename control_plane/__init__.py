@@ -5,7 +5,7 @@ import warnings
 
 from control_plane.compat.finder import Finder
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 KUBERNETES_VERSION = "v1.37.0"
 GIT_VERSION = f"{KUBERNETES_VERSION}+kubeforge.1"
 
