@@ -127,10 +127,11 @@ def test_the_first_up_reports_a_power_cut_while_dpkg_runs(provisioned_cluster: V
             )
             assert process.poll() is None, process.communicate()[0]
             provisioned_cluster.power_off(NODE)
-            provisioned_cluster.power_on(NODE)
+            # If the VM came back before ssh gives up, `up` could repeat the task and succeed.
             output = process.communicate(timeout=SLOW)[0]
         finally:
             process.kill()
+            provisioned_cluster.power_on(NODE)
     print(output)
     assert process.returncode != 0
     assert "Traceback" not in output
