@@ -418,7 +418,7 @@ _NO_EFFECT_FLAGS: Final = (
 _LEGACY_HASH: Final = Flag(
     "legacy-container-hash",
     "bool",
-    help="give new containers the hash of KubeForge 0.1, so that a rollback does not restart them",
+    help="give new containers the hash of KubeForge 0.1 and 0.2, so that a rollback does not restart them",
     group="KubeForge",
 )
 FLAG_SET: Final = FlagSet(
