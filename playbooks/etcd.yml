@@ -9,6 +9,9 @@
       kubeforge.machine.facts:
 
     # An interrupted step is resumed and not reverted, because the cluster may already have switched to the new version.
+    - name: Start the upgrade step
+      kubeforge.machine.rollout: {operation: resume}
+
     - name: Run an etcd member
       ansible.builtin.import_role: {name: etcd, rolespec_validate: false}
 

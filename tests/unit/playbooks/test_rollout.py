@@ -193,6 +193,31 @@ def test_crashing_service_is_rolled_back_and_its_log_shown(machine: Machine) -> 
     assert (machine.config_on_disk(), machine.runs) == ("new", "new")
 
 
+def test_revert_after_a_reboot_reports_that_the_new_configuration_stays(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    params = {"rollout": {"step": "apply"}}
+    machine.run_rollout_step("apply", "new")
+    monkeypatch.setattr(undo, "ROOT", str(tmp_path / "after-reboot"))
+    rollout.run(params | {"operation": "finish"}, False)
+    with pytest.raises(Failure, match="rebooted during the rollout"):
+        rollout.run(params | {"operation": "revert"}, False)
+    machine.up("old")
+    assert machine.runs == "old"
+
+
+def test_resumed_step_keeps_its_changes_until_it_is_reverted(machine: Machine) -> None:
+    params = {"rollout": {"step": "apply"}}
+    rollout.run(params | {"operation": "resume"}, False)
+    assert rollout.run(params | {"operation": "revert"}, False) == {"changed": False}
+    with pytest.raises(Failure):
+        machine.run_rollout_step("apply", "crash")
+    rollout.run(params | {"operation": "resume"}, False)
+    assert machine.config_on_disk() == "crash"
+    rollout.run(params | {"operation": "revert"}, False)
+    assert machine.runs == "old"
+
+
 @pytest.mark.parametrize(("config", "result"), [("new", "new"), ("crash", "old"), ("typo", "old")])
 def test_rollout_killed_at_any_step_converges_to_same_result(
     machine: Machine, config: str, result: str

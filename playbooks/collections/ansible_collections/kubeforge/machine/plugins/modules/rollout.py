@@ -9,10 +9,11 @@ author: KubeForge
 options:
   operation:
     description: >-
-      C(begin) reverts what an interrupted run left unfinished. C(finish) waits until the restarted services
-      are healthy. C(revert) restores the previous files and restarts the services.
+      C(begin) reverts what an interrupted run left unfinished, and C(resume) keeps it. C(finish) waits until
+      the restarted services are healthy. C(revert) restores the previous files and restarts the services. It
+      fails if the machine has rebooted since C(begin) or C(resume).
     type: str
-    choices: [begin, finish, revert]
+    choices: [begin, resume, finish, revert]
     required: true
 """
 

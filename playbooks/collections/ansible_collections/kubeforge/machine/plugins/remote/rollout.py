@@ -40,7 +40,15 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             undo.write(log | {"healthy": True})
             return {"changed": False}
         if params["operation"] == "revert":
+            if params["rollout"] and undo.has_rebooted_since_start():
+                raise Failure(
+                    "the machine has rebooted during the rollout and lost the copies of its previous files; "
+                    "correct the inventory, and run kubeforge up again"
+                )
             return {"changed": revert(params["rollout"])}
+        undo.mark_start()
+        if params["operation"] == "resume":
+            return {"changed": False}
         if log["healthy"]:
             undo.discard_undo_log()
             return {"changed": False}

@@ -28,6 +28,15 @@ def rollout_lock() -> Iterator[None]:
         yield
 
 
+def mark_start() -> None:
+    with open(f"{ROOT}.started", "w"):
+        pass
+
+
+def has_rebooted_since_start() -> bool:
+    return not os.path.exists(f"{ROOT}.started")
+
+
 def read() -> dict[str, Any]:
     """Return `files` (the digest of what was written, by path), `units` (the action, by name) and whether the
     machine was `healthy` afterwards."""
