@@ -21,6 +21,7 @@ from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import (
     apt_sources,
     host,
+    host_kernel,
     image,
     keys,
     network,
@@ -88,6 +89,7 @@ class Region:
         )
         self.close()
         network.ensure_bridge(NETWORK)
+        host_kernel.configure(("overlay",), lambda machine, step: None)
         network.run_ip_batch([f"address add {OUTSIDE[1]}/{OUTSIDE.prefixlen} dev {NETWORK.bridge_name}"])
         self.server = conftest.start(directory, host=NETWORK.gateway)
         apply_nft_rules(_RULES % self.server.port)
@@ -98,6 +100,7 @@ class Region:
             remove(container)
         apply_nft_rules(f"add table ip {_TABLE}\ndelete table ip {_TABLE}")
         network.remove_bridge(NETWORK)
+        host_kernel.revert_kernel_changes()
         if server := self.__dict__.pop("server", None):
             server.stop()
 
