@@ -49,9 +49,10 @@ def lacks_kernel_module(cluster: Cluster, module: str) -> bool:
     return True
 
 
-def set_encryption(cluster: Cluster, encryption: str) -> None:
+def set_encryption(cluster: Cluster, encryption: str, *skip_checks: str) -> None:
     inventory = yaml.safe_load(cluster.inventory.read_text())
     inventory["all"]["vars"]["kubeforge"]["network"] = {"encryption": encryption}
+    inventory["all"]["vars"]["kubeforge"]["upgrade"] = {"skip_checks": list(skip_checks)}
     cluster.inventory.write_text(yaml.safe_dump(inventory))
     cluster.up()
 
@@ -81,13 +82,16 @@ def test_wireguard_encrypts_pod_traffic(cluster: Cluster) -> None:
 
 
 def test_ipsec_replaces_wireguard(cluster: Cluster) -> None:
+    skip_checks = []
     if lacks_kernel_module(cluster, "esp4"):
+        # kernel-libipsec cannot tunnel the machines' own addresses. `make test-emulated` covers these paths.
+        skip_checks = ["node-ports", "api-to-pod"]
         for machine in cluster.addresses:
             cluster.on(machine, f"{_INSTALL} libcharon-extra-plugins >/dev/null", seconds=180)
             cluster.on(
                 machine, "sed -i 's/load = no/load = yes/' /etc/strongswan.d/charon/kernel-libipsec.conf"
             )
-    set_encryption(cluster, "ipsec")
+    set_encryption(cluster, "ipsec", *skip_checks)
     assert not is_traffic_plaintext(cluster)
     assert "INSTALLED" in cluster.on("w1", "swanctl --list-sas")
     assert "kubeforge-wg0" not in cluster.on("w1", "ip link")
