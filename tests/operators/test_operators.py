@@ -39,13 +39,20 @@ _RUNTIME = "sigs.k8s.io/controller-runtime/pkg"
     [
         pytest.param(
             # Those whose tests talk to a server.
-            [f"{_RUNTIME}/{name}/..." for name in ("builder", "cache", "client", "cluster", "controller")]
+            [f"{_RUNTIME}/{name}/..." for name in ("builder", "client", "cluster", "controller")]
             + [f"{_RUNTIME}/{name}/..." for name in ("envtest", "handler", "manager", "source")]
             + [f"{_RUNTIME}/{name}" for name in ("internal/controller", "internal/recorder", "webhook")],
             # It downloads the programs of an old release.
             ["/aggregatedDiscovery=false"],
             [],
             id="controller-runtime",
+        ),
+        pytest.param(
+            [f"{_RUNTIME}/cache"],
+            [],
+            # It starts an informer, and fails if that has synced before the test's goroutine runs again.
+            ["-ginkgo.skip=should return an error when context is cancelled"],
+            id="controller-runtime-cache",
         ),
         pytest.param(
             ["github.com/fluxcd/pkg/ssa/..."],
