@@ -78,6 +78,11 @@ Controller manager:
     ours: A deleted EndpointSlice is always recreated at once.
     upstream: In 1.34, it is not if the controller has not written it since its start.
     reason: The Service would have no endpoints.
+  - name: mirrored-slices-without-ports
+    kind: version
+    ours: Endpoints without ports are mirrored to an EndpointSlice for each IP family.
+    upstream: In 1.34, if one family's slice is missing, it usually tries to create the other's again and fails.
+    reason: Upstream 1.36 recognizes an existing slice without ports.
   - name: multi-attach-events
     ours: Every pod that waits for a volume on another node gets the Event `FailedAttachVolume`.
     upstream: Only the pods that were waiting when the conflict began get it.
@@ -191,6 +196,12 @@ Kubelet:
     ours: "An exited container with its own `restartPolicy: Never` stays exited when the pod gets a new sandbox."
     upstream: It runs again, and the API server then rejects the pod's status updates.
     reason: Its policy says that it must not.
+
+CRD conversion:
+  - name: apply-removes-last-label
+    ours: A server-side apply can remove the last label of an object whose field managers use three versions.
+    upstream: It sometimes fails with 500, because it sends the conversion webhook an object without metadata.
+    reason: The request is valid.
 
 kube-proxy:
   - name: node-port-addresses

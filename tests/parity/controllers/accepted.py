@@ -25,6 +25,7 @@ _PVC_EVENT_ALTERNATIVES = {
     "event.Warning.ClaimLost": "event.Warning.ClaimMisbound",
 }
 _STATEFUL_SET = "StatefulSet/web"
+_MIRRORING_CONTROLLER = "endpointslicemirroring-controller.k8s.io"
 
 
 @dataclass
@@ -124,13 +125,22 @@ def _explain_field(key: str, step: _Step) -> str | None:
     return None
 
 
+def _families_without_ports(state: State) -> set[object]:
+    """Returns the address types of the mirrored EndpointSlices that have no ports."""
+    mirrored = [key.split()[0] for key, value in state.items() if value == _MIRRORING_CONTROLLER]
+    return {state[f"{name} addressType"] for name in mirrored if not state.get(f"{name} ports")}
+
+
 def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     """Names a difference after which the two clusters take different paths."""
     upstream = step.upstream
     if "DaemonSet/web exists" in upstream and step.has_edited_a_node and step.upstream_left_unchanged("Pod/"):
         return "daemon-set-node-changes" if any(action.kind == "Node" for action in step.steps[-1]) else None
     last = step.steps[-1]
-    if all(key.startswith("EndpointSlice/") for key in keys) and len(step.steps) > RESTART_STEP:
+    only_slices = all(key.startswith("EndpointSlice/") for key in keys)
+    if only_slices and set() < _families_without_ports(upstream) < _families_without_ports(step.ours):
+        return "mirrored-slices-without-ports"
+    if only_slices and len(step.steps) > RESTART_STEP:
         deletes = any((action.verb, action.kind) == ("delete", "EndpointSlice") for action in last)
         return "slice-deleted-after-restart" if deletes else None
     if keys <= {"Job/web status.failed", "Job/web status.uncountedTerminatedPods.failed"}:

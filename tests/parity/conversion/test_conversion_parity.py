@@ -30,11 +30,22 @@ def run(implementation, directory):
             return dict(zip(SCENARIOS, pool.map(run_scenario, range(len(SCENARIOS)), SCENARIOS), strict=True))
 
 
+def explain(name, expected, actual):
+    """Upstream converts to the field managers' versions in a random order. The recording has its success."""
+    if name != "Webhook/server_side_apply":
+        return None
+    last = max(expected)
+    lacked_metadata = expected[last][0] == 500 and "missing metadata in converted object" in expected[last][1]
+    if lacked_metadata and actual == expected | {last: outcomes.read_recording(RECORDING)[name][last]}:
+        return "apply-removes-last-label"
+    return None
+
+
 def test_crd_conversion_matches_upstream(upstream, ours, tmp_path):
     expected = run(upstream, tmp_path / "upstream")
     assert not [name for name, outcome in expected.items() if any("unfinished" in step for step in outcome)]
     outcomes.write_recording(RECORDING, expected)
-    outcomes.assert_same(expected, run(ours, tmp_path / "ours"))
+    outcomes.assert_same(expected, run(ours, tmp_path / "ours"), explain)
 
 
 def test_crd_conversion_matches_recorded_upstream_outcomes(ours, tmp_path):
