@@ -76,6 +76,8 @@ class SearchResult(msgspec.Struct, frozen=True):
 
     candidates: tuple[Candidate, ...]
     reasons: dict[str, int]
+    #: Filters that rejected a node in a dry run. A change that satisfies one can let the pod preempt.
+    plugins: frozenset[str] = frozenset()
 
 
 def _descending_sort_key(text: str) -> tuple[int, ...]:
@@ -200,7 +202,7 @@ def find_candidates(
             continue
         for reason in outcome:
             reasons[reason] = reasons.get(reason, 0) + 1
-    return SearchResult(tuple(candidates), _nonzero_counts(reasons))
+    return SearchResult(tuple(candidates), _nonzero_counts(reasons), frozenset(trials.rejecting_filters))
 
 
 def _cheaper_candidate_predicate(best_so_far: Candidate) -> Callable[[Iterable[PodInfo]], bool]:

@@ -7,6 +7,7 @@ removed from the table and restored at the end.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Iterator, Sequence
 
 from control_plane.scheduler import filters
@@ -34,6 +35,8 @@ class DryRun:
         )
         self._other_filters = [name for name in enabled if name not in _SIMULATED_FILTERS]
         self.initial_filter_results = list(self.run_other_filters())
+        #: The filters, other than those for resources and ports, that have rejected a node.
+        self.rejecting_filters: set[str] = set()
 
     def run_other_filters(self) -> Iterator[Reasons]:
         """Runs all filters except those for resources and ports, with the nominated pods in place.
@@ -80,14 +83,14 @@ class DryRun:
             for term in other.anti_affinity
         )
 
-
-def _first_failure_reasons(results: Iterable[Reasons], row: int) -> Sequence[str]:
-    """Returns the reasons of the first filter that rejects a node."""
-    for reasons in results:
-        row_reasons = [reason for reason, failed_mask in reasons.items() if failed_mask[row]]
-        if row_reasons:
-            return row_reasons
-    return ()
+    def first_failure_reasons(self, results: Iterable[Reasons], row: int) -> Sequence[str]:
+        """Records the first filter of ``run_other_filters`` that rejects a node, and returns its reasons."""
+        for name, reasons in zip(itertools.cycle(self._other_filters), results):
+            row_reasons = [reason for reason, failed_mask in reasons.items() if failed_mask[row]]
+            if row_reasons:
+                self.rejecting_filters.add(name)
+                return row_reasons
+        return ()
 
 
 class NodeDryRun:
@@ -113,7 +116,7 @@ class NodeDryRun:
         self._preemptor_host_ports = info.ports if trials.is_ports_filter_enabled else ()
         self._used_host_ports = dict(table.used_host_ports[row]) if self._preemptor_host_ports else {}
         #: The cached reasons of the other filters, or None if they must run again.
-        self._cached_reasons: Sequence[str] | None = _first_failure_reasons(
+        self._cached_reasons: Sequence[str] | None = trials.first_failure_reasons(
             trials.initial_filter_results, row
         )
         #: The pods that were removed from the table, with their nodes.
@@ -169,7 +172,8 @@ class NodeDryRun:
                 for name in insufficient_resources
             ]
         if self._cached_reasons is None:
-            self._cached_reasons = _first_failure_reasons(self._dry_run.run_other_filters(), self._row)
+            results = self._dry_run.run_other_filters()
+            self._cached_reasons = self._dry_run.first_failure_reasons(results, self._row)
         return self._cached_reasons
 
     def restore_removed_pods(self) -> None:

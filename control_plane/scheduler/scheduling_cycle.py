@@ -298,7 +298,8 @@ class Decider:
             f"preemption: 0/{len(self.table)} nodes are available: "
             f"{_format_reason_counts(preemption_search.reasons)}."
         )
-        return msgspec.structs.replace(decision, message=f"{decision.message} {text}")
+        result = msgspec.structs.replace(result, plugins=result.plugins | preemption_search.plugins)
+        return msgspec.structs.replace(decision, message=f"{decision.message} {text}", result=result)
 
     def _nominate_best_candidate(
         self, info: PodInfo, decision: Decision, candidates: Sequence[preemption.Candidate]

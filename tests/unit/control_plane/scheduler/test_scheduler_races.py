@@ -211,3 +211,20 @@ async def test_slow_webhook_in_one_namespace_does_not_stop_scheduling(verb, cpu,
         assert await cluster.scheduled_node("other")
         await cluster.clock.advance(40)
         assert scheduler._binder.bind_semaphore._value == free_slots
+
+
+async def test_pod_preempts_as_soon_as_a_new_pod_satisfies_its_affinity():
+    cluster = Cluster()
+    cluster.node("n1", labels={"rack": "1"})
+    cluster.pod("victim", nodeName="n1", **SLOW)
+    term = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "web"}}}
+    affinity = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
+    async with running_scheduler(cluster):
+        cluster.pod("follower", priority=5, affinity=affinity)
+        await cluster.scheduled_node("follower")
+        assert not preemption_events(cluster)
+        cluster.pod("web", cpu="0", priority=10, labels={"app": "web"})
+        assert await cluster.scheduled_node("web") == "n1"
+        await cluster.clock.advance(15)
+        await cluster.scheduled_node("follower")
+        assert [name for name, _ in preemption_events(cluster)] == ["victim"]
