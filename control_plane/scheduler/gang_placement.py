@@ -88,6 +88,7 @@ class GangPlacer:
             decisions = await self._try_assume_pods(items)
         has_min_count = not inconsistency and self._gangs.scheduled_pod_count(gang) >= gang.min_count
         to_evict: tuple[PodInfo, ...] = ()
+        rejecting_filters: set[str] = set()
         if not has_min_count and not inconsistency:
             for item, decision in zip(items, decisions, strict=True):
                 if decision.node:
@@ -97,7 +98,7 @@ class GangPlacer:
                 for item in items:
                     self._binder.queue.requeue(item, frozenset(), event_count)
                 return
-            to_evict = await self._preempt_for_gang(gang, items)
+            to_evict = await self._preempt_for_gang(gang, items, rejecting_filters)
         ALGORITHM_DURATION.observe(time.perf_counter() - first.tried)
         group.create_task(self._update_group_condition(self._gangs.get(gang.key), decisions, has_min_count))
         # The pods wait for the evictions. An earlier retry would not see that preemption is in progress.
@@ -113,10 +114,18 @@ class GangPlacer:
                 continue
             if decision.node:
                 decision = Decision("", TOO_FEW_PODS_MESSAGE, _retry_on_any_change_result(decision))
+            elif (result := decision.result) is not None:
+                result = msgspec.structs.replace(result, plugins=result.plugins | rejecting_filters)
+                decision = msgspec.structs.replace(decision, result=result)
             group.create_task(self._binder.handle_unschedulable(item, decision, event_count, eviction_task))
 
-    async def _preempt_for_gang(self, gang: Gang, items: Sequence[QueuedPod]) -> tuple[PodInfo, ...]:
-        """Returns the victims to preempt for a gang, and nominates nodes for its pods."""
+    async def _preempt_for_gang(
+        self, gang: Gang, items: Sequence[QueuedPod], rejecting_filters: set[str]
+    ) -> tuple[PodInfo, ...]:
+        """Returns the victims to preempt for a gang, and nominates nodes for its pods.
+
+        The filters that reject a pod in a dry run are added to ``rejecting_filters``.
+        """
         if not all(self._can_preempt(item.info) for item in items):
             return ()
         nodes = {item.info.nominated_node for item in items} - {""}
@@ -137,6 +146,8 @@ class GangPlacer:
                     decisions.append(self._decider.choose_node(item.info, extender_result))
                     if decisions[-1].node:
                         self._binder.assume(item.info, decisions[-1])
+                    elif (result := decisions[-1].result) is not None:
+                        rejecting_filters.update(result.plugins)
                 has_min_count = self._gangs.scheduled_pod_count(gang) >= gang.min_count
             except (AllocationFailed, PluginError):
                 has_min_count = False

@@ -213,14 +213,16 @@ async def test_slow_webhook_in_one_namespace_does_not_stop_scheduling(verb, cpu,
         assert scheduler._binder.bind_semaphore._value == free_slots
 
 
-async def test_pod_preempts_as_soon_as_a_new_pod_satisfies_its_affinity():
+@pytest.mark.parametrize("spec", [{}, {"schedulingGroup": {"podGroupName": "job"}}], ids=["pod", "gang"])
+async def test_pod_preempts_as_soon_as_a_new_pod_satisfies_its_affinity(spec):
     cluster = Cluster()
+    cluster.group("job", 1, priority=5)
     cluster.node("n1", labels={"rack": "1"})
     cluster.pod("victim", nodeName="n1", **SLOW)
     term = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "web"}}}
     affinity = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    async with running_scheduler(cluster):
-        cluster.pod("follower", priority=5, affinity=affinity)
+    async with running_scheduler(cluster, gangs=True):
+        cluster.pod("follower", priority=5, affinity=affinity, **spec)
         await cluster.scheduled_node("follower")
         assert not preemption_events(cluster)
         cluster.pod("web", cpu="0", priority=10, labels={"app": "web"})
