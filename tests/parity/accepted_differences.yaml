@@ -156,6 +156,11 @@ Controllers and scheduler:
     ours: A pod whose ResourceClaim does not exist is `Unschedulable`, with a message that names the claim.
     upstream: It waits without a condition.
     reason: The user learns why.
+  - name: message-after-preemption
+    kind: cosmetic
+    ours: After the next retry, a preemptor's message says that it waits for a terminating pod.
+    upstream: Sometimes it keeps the message of the attempt that preempted.
+    reason: The nominated node and the victims are the same.
   - name: scheduler-messages
     kind: cosmetic
     ours: The scheduler's messages omit `no new claims to deallocate` and `still not schedulable`.

@@ -18,6 +18,7 @@ from tests.parity.scheduler.pods import REQUIRED
 RECORDING = Path(__file__).with_name("upstream.json")
 SAMPLE = sequences.generate_batch(seed=227, size=21)
 _NOMINATION_WITHOUT_VOLUME = re.compile(r" \$S-\w(?=: (persistentvolume|pod has unbound))")
+_WAITS_FOR_VICTIMS = " preemption: not eligible due to a terminating pod on the nominated node"
 
 
 def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, ours: dict) -> str | None:
@@ -38,6 +39,10 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
         pod: state and _NOMINATION_WITHOUT_VOLUME.sub("", state) for pod, state in changes.items()
     }:
         return "nominated-without-volume"
+    if changes == {
+        pod: state and state.removesuffix(_WAITS_FOR_VICTIMS) for pod, state in ours[step].items()
+    }:
+        return "message-after-preemption"
     requests = itertools.chain(*batch.sequences[name])
     specs = {pod["metadata"]["name"]: pod["spec"] for _, path, pod in requests if path.endswith("/pods")}
     differing = {
