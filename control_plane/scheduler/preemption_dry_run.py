@@ -15,8 +15,11 @@ from control_plane.scheduler.devices.claims import has_no_device_plugin
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Reasons
 from control_plane.scheduler.pod_info import PodInfo
+from control_plane.scheduler.queue import EXTENDER
 
 _SIMULATED_FILTERS = ("NodePorts", "NodeResourcesFit")
+#: A filter's name for the queue, and its reasons. Both are empty if no filter fails.
+_Failure = tuple[str, Sequence[str]]
 
 
 class DryRun:
@@ -83,14 +86,13 @@ class DryRun:
             for term in other.anti_affinity
         )
 
-    def first_failure_reasons(self, results: Iterable[Reasons], row: int) -> Sequence[str]:
-        """Records the first filter of ``run_other_filters`` that rejects a node, and returns its reasons."""
+    def first_failure(self, results: Iterable[Reasons], row: int) -> _Failure:
+        """Returns the first filter in the results of ``run_other_filters`` that rejects a node."""
         for name, reasons in zip(itertools.cycle(self._other_filters), results):
             row_reasons = [reason for reason, failed_mask in reasons.items() if failed_mask[row]]
             if row_reasons:
-                self.rejecting_filters.add(name)
-                return row_reasons
-        return ()
+                return EXTENDER if name in self.cluster_view.custom_filter_names else name, row_reasons
+        return "", ()
 
 
 class NodeDryRun:
@@ -115,10 +117,8 @@ class NodeDryRun:
         }
         self._preemptor_host_ports = info.ports if trials.is_ports_filter_enabled else ()
         self._used_host_ports = dict(table.used_host_ports[row]) if self._preemptor_host_ports else {}
-        #: The cached reasons of the other filters, or None if they must run again.
-        self._cached_reasons: Sequence[str] | None = trials.first_failure_reasons(
-            trials.initial_filter_results, row
-        )
+        #: The cached failure of the other filters, or None if they must run again.
+        self._cached_failure: _Failure | None = trials.first_failure(trials.initial_filter_results, row)
         #: The pods that were removed from the table, with their nodes.
         self._removed_pods: dict[str, tuple[PodInfo, str]] = {}
         for nominee in trials.nominated_pods:
@@ -135,14 +135,14 @@ class NodeDryRun:
             if self._dry_run.matters(pod_info):
                 table.remove_pod(pod_info.uid)
                 self._removed_pods[pod_info.uid] = pod_info, node
-                self._cached_reasons = None
+                self._cached_failure = None
 
     def add_pods_back(self, pods: Iterable[PodInfo]) -> None:
         table = self._dry_run.cluster_view.table
         for pod_info in pods:
             if pod_info.uid in self._removed_pods:
                 table.add_pod(*self._removed_pods.pop(pod_info.uid))
-                self._cached_reasons = None
+                self._cached_failure = None
             if table.node_of_pod(pod_info.uid) == self._node_name:
                 self._account_pod(pod_info, -1)
 
@@ -171,10 +171,12 @@ class NodeDryRun:
                 filters.TOO_MANY_PODS if name == "pods" else f"Insufficient {name}"
                 for name in insufficient_resources
             ]
-        if self._cached_reasons is None:
-            results = self._dry_run.run_other_filters()
-            self._cached_reasons = self._dry_run.first_failure_reasons(results, self._row)
-        return self._cached_reasons
+        if self._cached_failure is None:
+            self._cached_failure = self._dry_run.first_failure(self._dry_run.run_other_filters(), self._row)
+        name, reasons = self._cached_failure
+        if reasons:
+            self._dry_run.rejecting_filters.add(name)
+        return reasons
 
     def restore_removed_pods(self) -> None:
         self.add_pods_back([pod_info for pod_info, _ in self._removed_pods.values()])
