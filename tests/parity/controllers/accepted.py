@@ -125,10 +125,10 @@ def _explain_field(key: str, step: _Step) -> str | None:
     return None
 
 
-def _families_without_ports(state: State) -> set[object]:
-    """Returns the address types of the mirrored EndpointSlices that have no ports."""
+def _slices_without_ports(state: State) -> set[str]:
+    """Returns the endpoints of each mirrored EndpointSlice that has no ports."""
     mirrored = [key.split()[0] for key, value in state.items() if value == _MIRRORING_CONTROLLER]
-    return {state[f"{name} addressType"] for name in mirrored if not state.get(f"{name} ports")}
+    return {str(state.get(f"{name} endpoints")) for name in mirrored if not state.get(f"{name} ports")}
 
 
 def _explain_divergence(keys: set[str], step: _Step) -> str | None:
@@ -137,12 +137,12 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     if "DaemonSet/web exists" in upstream and step.has_edited_a_node and step.upstream_left_unchanged("Pod/"):
         return "daemon-set-node-changes" if any(action.kind == "Node" for action in step.steps[-1]) else None
     last = step.steps[-1]
-    only_slices = all(key.startswith("EndpointSlice/") for key in keys)
-    if only_slices and set() < _families_without_ports(upstream) < _families_without_ports(step.ours):
-        return "mirrored-slices-without-ports"
-    if only_slices and len(step.steps) > RESTART_STEP:
-        deletes = any((action.verb, action.kind) == ("delete", "EndpointSlice") for action in last)
-        return "slice-deleted-after-restart" if deletes else None
+    deletes_slice = any((action.verb, action.kind) == ("delete", "EndpointSlice") for action in last)
+    if deletes_slice and all(key.startswith("EndpointSlice/") for key in keys):
+        if len(step.steps) > RESTART_STEP:
+            return "slice-deleted-after-restart"
+        remaining, restored, before = map(_slices_without_ports, (upstream, step.ours, step.before))
+        return "mirrored-slices-without-ports" if set() < remaining < restored == before else None
     if keys <= {"Job/web status.failed", "Job/web status.uncountedTerminatedPods.failed"}:
         has_succeeded = "Job/web status.conditions.SuccessCriteriaMet.status" in upstream
         return "stopped-pods-of-successful-job" if has_succeeded else None

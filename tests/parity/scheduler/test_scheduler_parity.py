@@ -18,7 +18,7 @@ from tests.parity.scheduler.pods import REQUIRED
 RECORDING = Path(__file__).with_name("upstream.json")
 SAMPLE = sequences.generate_batch(seed=227, size=21)
 _NOMINATION_WITHOUT_VOLUME = re.compile(r" \$S-\w(?=: (persistentvolume|pod has unbound))")
-_WAITS_FOR_VICTIMS = " preemption: not eligible due to a terminating pod on the nominated node"
+_WAITS_FOR_VICTIMS = re.compile(r"(\$S-\w: .*) preemption: not eligible due to a terminating pod.*")
 
 
 def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, ours: dict) -> str | None:
@@ -39,9 +39,7 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
         pod: state and _NOMINATION_WITHOUT_VOLUME.sub("", state) for pod, state in changes.items()
     }:
         return "nominated-without-volume"
-    if changes == {
-        pod: state and state.removesuffix(_WAITS_FOR_VICTIMS) for pod, state in ours[step].items()
-    }:
+    if changes == {pod: state and _WAITS_FOR_VICTIMS.sub(r"\1", state) for pod, state in ours[step].items()}:
         return "message-after-preemption"
     requests = itertools.chain(*batch.sequences[name])
     specs = {pod["metadata"]["name"]: pod["spec"] for _, path, pod in requests if path.endswith("/pods")}
