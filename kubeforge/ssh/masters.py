@@ -77,7 +77,12 @@ class Master:
         self, command: str, files: Sequence[int], timeout: float = _SESSION_SECONDS, *, terminal: bool = False
     ) -> sessions.Session:
         """Start a command. Raises: TimeoutError, paramiko.SSHException."""
-        return sessions.Session(self.socket, command, files, timeout, terminal=terminal)
+        try:
+            return sessions.Session(self.socket, command, files, timeout, terminal=terminal)
+        except sessions.Refused:
+            # sshd counts a closed session against MaxSessions until it has handled all packets that it read
+            # together with the close. It has done so before it reads a second request.
+            return sessions.Session(self.socket, command, files, timeout, terminal=terminal)
 
     def remember_host_keys(self, known_hosts: Path) -> None:
         content = _read_host_keys(known_hosts)

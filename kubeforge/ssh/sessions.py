@@ -19,7 +19,12 @@ SSH_FAILED = 255
 """The exit code if the connection broke or a signal killed the command, as with ssh itself."""
 _HELLO, _VERSION = 0x00000001, 4
 _NEW_SESSION, _EXIT_MESSAGE, _SESSION_OPENED = 0x10000002, 0x80000004, 0x80000006
+_FAILURE = 0x80000003
 _NO_ESCAPE_CHARACTER = 0xFFFFFFFF
+
+
+class Refused(paramiko.SSHException):
+    """The server has refused to open a session, so the command has not started."""
 
 
 def _string(data: bytes) -> bytes:
@@ -60,6 +65,8 @@ class Session:
             for file in files:
                 socket.send_fds(self._socket, [b"\0"], [file])
             kind, body = self._read_message()
+            if kind == _FAILURE:
+                raise Refused("sshd refused to open a session; check its MaxSessions")
             if kind != _SESSION_OPENED:
                 raise paramiko.SSHException(
                     body[8:].decode(errors="replace") or "ssh has lost the connection"

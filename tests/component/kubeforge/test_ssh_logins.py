@@ -79,6 +79,36 @@ def test_ssh_configuration_decides_the_login(server, tmp_path, config, server_se
     assert not (tmp_path / "c").exists()
 
 
+# Delivers what the client sends within 50 ms in one piece, as a busy server reads it.
+BATCHING_PROXY = """
+import os, select, socket, sys, time
+server = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+data = True
+while data:
+    if server in select.select([0, server], [], [])[0]:
+        os.write(1, data := server.recv(4096))
+    else:
+        time.sleep(0.05)
+        server.sendall(data := os.read(0, 65536))
+"""
+
+
+def test_session_opens_although_the_server_still_counts_the_previous_one(server, tmp_path):
+    server.start("MaxSessions 1")
+    (tmp_path / "proxy.py").write_text(BATCHING_PROXY)
+    proxy = f"ProxyCommand {sys.executable} {tmp_path}/proxy.py %p"
+    machine = server.machine(f"{server.host_block()}IdentityFile {server.key}\n{proxy}")
+    with ssh.connect(machine, server.known_hosts) as client:
+        assert [ssh.run(client, f"echo {number}").stdout for number in (1, 2)] == ["1\n", "2\n"]
+    assert echo(server, machine) == "hello"
+    assert server.logins() == 1
+
+
+def test_server_that_allows_no_session_is_reported(server):
+    server.start("MaxSessions 0")
+    assert "MaxSessions" in failure(server, server.machine())
+
+
 def test_key_exchange_that_the_user_prefers_is_kept(server):
     slow = "sntrup761x25519-sha512@openssh.com"
     server.start(f"KexAlgorithms curve25519-sha256,{slow}\nLogLevel DEBUG")
