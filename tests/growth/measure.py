@@ -23,8 +23,9 @@ from tests.growth.cluster import Cluster, running_cluster
 from tests.parity.kubelet.scenarios import NODE, NODE_IP
 from tests.waiting import eventually
 
-#: Ten times the items may cost this many times the CPU time, plus these seconds for noise.
-CPU_FACTOR, CPU_NOISE = 12, 0.3
+#: Ten times the items may cost this many times the CPU time, plus these seconds for noise. Quadratic work
+#: costs 100 times. Linear work can cost more than 10, because the longer run may include a periodic resync.
+CPU_FACTOR, CPU_NOISE = 20, 0.3
 #: A service may grow by this many times the JSON of the objects, plus these bytes. A ratio between two runs
 #: would mean nothing, because the second one reuses the memory that the first one has freed.
 MEMORY_FACTOR, MEMORY_NOISE = 100, 48 << 20
