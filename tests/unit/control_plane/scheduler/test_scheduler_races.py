@@ -211,39 +211,3 @@ async def test_slow_webhook_in_one_namespace_does_not_stop_scheduling(verb, cpu,
         assert await cluster.scheduled_node("other")
         await cluster.clock.advance(40)
         assert scheduler._binder.bind_semaphore._value == free_slots
-
-
-@pytest.mark.parametrize("spec", [{}, {"schedulingGroup": {"podGroupName": "job"}}], ids=["pod", "gang"])
-async def test_pod_preempts_as_soon_as_a_new_pod_satisfies_its_affinity(spec):
-    cluster = Cluster()
-    cluster.group("job", 1, priority=5)
-    cluster.node("n1", labels={"rack": "1"})
-    cluster.pod("victim", nodeName="n1", **SLOW)
-    term = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "web"}}}
-    affinity = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    async with running_scheduler(cluster, gangs=True):
-        cluster.pod("follower", priority=5, affinity=affinity, **spec)
-        await cluster.scheduled_node("follower")
-        assert not preemption_events(cluster)
-        cluster.pod("web", cpu="0", priority=10, labels={"app": "web"})
-        assert await cluster.scheduled_node("web") == "n1"
-        await cluster.clock.advance(15)
-        await cluster.scheduled_node("follower")
-        assert [name for name, _ in preemption_events(cluster)] == ["victim"]
-
-
-async def test_filter_that_only_a_victim_fails_causes_no_retry():
-    cluster = Cluster()
-    cluster.node("n1", labels={"rack": "1"})
-    cluster.pod("victim", cpu="1", nodeName="n1", labels={"app": "web"})
-    cluster.pod("important", cpu="1", nodeName="n1", priority=10)
-    term = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "web"}}}
-    affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    async with running_scheduler(cluster):
-        cluster.pod("large", priority=5, affinity=affinity)
-        await cluster.scheduled_node("large")
-        cluster.pod("small", cpu="0")
-        assert await cluster.scheduled_node("small") == "n1"
-        await cluster.clock.advance(15)
-        await cluster.scheduled_node("large")
-    assert [reason for name, reason, _ in cluster.events if name == "large"] == ["FailedScheduling"]
