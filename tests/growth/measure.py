@@ -9,6 +9,7 @@ import contextlib
 import itertools
 import json
 import re
+import statistics
 import sys
 import time
 from dataclasses import dataclass, field
@@ -23,9 +24,10 @@ from tests.growth.cluster import Cluster, running_cluster
 from tests.parity.kubelet.scenarios import NODE, NODE_IP
 from tests.waiting import eventually
 
-#: Ten times the items may cost this many times the CPU time, plus these seconds for noise. Quadratic work
-#: costs 100 times. Linear work can cost more than 10, because the longer run may include a periodic resync.
-CPU_FACTOR, CPU_NOISE = 20, 0.3
+#: Ten times the items may cost this many times the CPU time, plus these seconds for noise.
+CPU_FACTOR, CPU_NOISE = 12, 0.3
+#: A periodic resync or a busy host adds CPU time to a run, so the cheapest of up to this many runs counts.
+CPU_SAMPLES = 4
 #: A service may grow by this many times the JSON of the objects, plus these bytes. A ratio between two runs
 #: would mean nothing, because the second one reuses the memory that the first one has freed.
 MEMORY_FACTOR, MEMORY_NOISE = 100, 48 << 20
@@ -196,15 +198,25 @@ class Tenant:
         """Returns what is wrong with a case."""
         wanted = cases.ALONE if len(paths) == 1 else cases.TOGETHER
         sizes = {path: self.largest_accepted(path, wanted) for path in paths}
-        large = self.cost(sizes)
-        if not large.problems and max(large.cpu_seconds.values()) > CPU_NOISE:
-            small = self.cost({path: max(size // 10, 1) for path, size in sizes.items()})
-            large.problems += [
-                f"{name} takes {seconds:.2f} s of CPU, and {small.cpu_seconds[name]:.2f} s for a tenth"
-                for name, seconds in large.cpu_seconds.items()
-                if seconds > CPU_FACTOR * small.cpu_seconds[name] + CPU_NOISE
-            ]
-        return large.problems
+        large, small = [], []
+        for _ in range(CPU_SAMPLES):
+            large.append(cost := self.cost(sizes))
+            if cost.problems or max(cost.cpu_seconds.values()) <= CPU_NOISE:
+                return cost.problems
+            small.append(self.cost({path: max(size // 10, 1) for path, size in sizes.items()}))
+            if not (problems := _cpu_problems(large, small)):
+                break
+        return problems
+
+
+def _cpu_problems(large: list[Cost], small: list[Cost]) -> list[str]:
+    problems = []
+    for name in large[0].cpu_seconds:
+        seconds = min(cost.cpu_seconds[name] for cost in large)
+        tenth = statistics.median(cost.cpu_seconds[name] for cost in small)
+        if seconds > CPU_FACTOR * tenth + CPU_NOISE:
+            problems.append(f"{name} takes {seconds:.2f} s of CPU, and {tenth:.2f} s for a tenth")
+    return problems
 
 
 def main(directory: Path) -> int:
