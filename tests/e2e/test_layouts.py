@@ -13,6 +13,7 @@ from tests.e2e import machines
 from tests.e2e.cluster import Cluster, apply_e2e_overrides
 
 _IN_CI = "vip-without-load-balancer"
+_ALLOW_ONE_SESSION = "sed -i '1i MaxSessions 1' /etc/ssh/sshd_config; systemctl try-restart ssh"
 
 
 @pytest.fixture(
@@ -28,6 +29,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
             servers = machines.provision_servers(tmp_path, "e2e-servers", layouts.NETWORK, layout.addresses)
             existing = cleanup.enter_context(servers)
             existing.add_sudo_user(layout.user)
+            for name in layout.addresses:
+                existing.shell(name, _ALLOW_ONE_SESSION)
             inventory = existing.add_connection_settings(inventory)
         else:
             inventory = apply_e2e_overrides(inventory)
@@ -41,6 +44,7 @@ def test_each_layout_passes_up_plan_status_backup_restore_and_down(cluster: Clus
     assert cluster.changes(cluster.up()) == dict.fromkeys(cluster.addresses, 0)
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
     cluster.kubeforge("status")
+    cluster.kubeforge("state", "push")
 
     backup = tmp_path / "backup.tar"
     cluster.kubectl("create", "secret", "generic", "saved", "--from-literal=key=value")

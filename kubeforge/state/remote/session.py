@@ -24,6 +24,14 @@ from kubeforge.state import local as states
 from kubeforge.state.remote import archive, exchange, lock
 
 
+def _can_open_session(client: paramiko.SSHClient) -> bool:
+    try:
+        ssh.run(client, "true", timeout=lock.RESPONSE_TIMEOUT_SECONDS)
+    except (OSError, EOFError, paramiko.SSHException):
+        return False
+    return True
+
+
 class _LockKeeper:
     """Keeps one machine's lock, whatever happens to the connection."""
 
@@ -42,12 +50,17 @@ class _LockKeeper:
         Raises: errors.StateError when somebody else has it.
         """
         try:
-            self.ssh_client = self._connection_stack.enter_context(
-                ssh.connect(self.machine, self._session.state.known_hosts)
-            )
-            self._machine_lock = lock.MachineLock(self.ssh_client, self.machine, self._session.lock_holder)
+            client = self._connect()
+            self._machine_lock = lock.MachineLock(client, self.machine, self._session.lock_holder)
+            # With MaxSessions 1, the lock takes the connection's only session.
+            self.ssh_client = client if _can_open_session(client) else self._connect()
         except (ssh.Unreachable, lock.LockLost):
             self._close_connection()
+
+    def _connect(self) -> paramiko.SSHClient:
+        return self._connection_stack.enter_context(
+            ssh.connect(self.machine, self._session.state.known_hosts)
+        )
 
     def start(self) -> None:
         self._thread.start()
