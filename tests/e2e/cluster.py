@@ -139,7 +139,7 @@ class Cluster:
     ) -> subprocess.CompletedProcess[str]:
         return run(
             *kubeforge_command(),
-            verb,
+            *verb.split(),
             "-i",
             self.inventory,
             *options,

@@ -44,7 +44,7 @@ def test_each_layout_passes_up_plan_status_backup_restore_and_down(cluster: Clus
     assert cluster.changes(cluster.up()) == dict.fromkeys(cluster.addresses, 0)
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
     cluster.kubeforge("status")
-    cluster.kubeforge("state", "push")
+    cluster.kubeforge("state push")
 
     backup = tmp_path / "backup.tar"
     cluster.kubectl("create", "secret", "generic", "saved", "--from-literal=key=value")
