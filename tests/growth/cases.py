@@ -9,6 +9,16 @@ from tests.growth import examples, fields
 #: Items of a field that grows alone, and of each of several, so that the object is not too large.
 ALONE, TOGETHER = 5000, 500
 _GROUP_SIZE = 10
+#: Kubernetes copies the first field into the object that it creates for each item of the second.
+_COPIED_FOR_EACH = {"StatefulSet.spec.selector.matchLabels": "StatefulSet.spec.volumeClaimTemplates"}
+
+
+def tenth(sizes: dict[str, int]) -> dict[str, int]:
+    """The sizes that give the services a tenth of the data. Only one factor of a product shrinks."""
+    return {
+        path: size if _COPIED_FOR_EACH.get(path) in sizes else max(size // 10, 1)
+        for path, size in sizes.items()
+    }
 
 
 def singles() -> list[tuple[str, ...]]:

@@ -203,7 +203,7 @@ class Tenant:
             large.append(cost := self.cost(sizes))
             if cost.problems or max(cost.cpu_seconds.values()) <= CPU_NOISE:
                 return cost.problems
-            small.append(self.cost({path: max(size // 10, 1) for path, size in sizes.items()}))
+            small.append(self.cost(cases.tenth(sizes)))
             if small[-1].problems:
                 return small[-1].problems
             if not (problems := _cpu_problems(large, small)):
