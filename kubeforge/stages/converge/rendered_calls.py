@@ -53,7 +53,7 @@ def _rollout_call(task: str, operation: str) -> Call:
     return Call(task=task, programs=("rollout",), params={"operation": operation})
 
 
-_BEGIN = _rollout_call("Revert an interrupted rollout", "begin")
+_BEGIN = _rollout_call("Revert the last rollout if it was interrupted", "begin")
 _FINISH = _rollout_call("Wait for the restarted services", "finish")
 _REVERT = _rollout_call("Restore the previous configuration", "revert")
 
