@@ -9,6 +9,7 @@ from concurrent import futures
 
 import msgspec
 
+from kubeforge import errors
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.images import stage as archives
@@ -212,10 +213,32 @@ def update_packages(context: Context, outcome: Outcome) -> Outcome:
     )
 
 
+def preload_images(context: Context, outcome: Outcome) -> Outcome:
+    """Load the archives' images on running nodes, before a rollout or a built-in object needs them.
+
+    A node's failure does not stop the run, which may be the one that repairs it.
+    """
+    inventory = limited_runs.machines_within_limit(outcome.inventory, context.scope)
+    names = {name for name, machine_facts in outcome.facts.items() if machine_facts.identity}
+    try:
+        results = archives.run_on_working_nodes(inventory, context.state, context.reporter.step, names)
+    except errors.MachineError as error:
+        for problem in error.problems:
+            context.reporter.note(f"warning: {problem}; its images are sent again after the rollout")
+        return outcome
+    return update_outcome(outcome, images=results)
+
+
 def load_images(context: Context, outcome: Outcome) -> Outcome:
     """Load the archives' images on the nodes that lack them."""
     inventory = limited_runs.machines_within_limit(outcome.inventory, context.scope)
-    return update_outcome(outcome, images=archives.run(inventory, context.state, context.reporter.step))
+    has_changed = outcome.upgrade or not outcome.converge or any(outcome.converge.changed.values())
+    if len(outcome.images) == len(inventory.cluster) and not has_changed:
+        return outcome  # Decompressing the archives again would be slow.
+    results = archives.run(inventory, context.state, context.reporter.step)
+    preloaded = {result.machine: result for result in outcome.images}
+    totals = (result if result.images else preloaded.get(result.machine, result) for result in results)
+    return update_outcome(outcome, images=tuple(totals))
 
 
 def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:

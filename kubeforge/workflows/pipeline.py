@@ -57,6 +57,10 @@ def _converge_summary(outcome: Outcome) -> str:
     )
 
 
+def _images_summary(outcome: Outcome) -> str:
+    return f"{_pluralize(sum(len(image.images) for image in outcome.images), 'image')} sent"
+
+
 STAGES = (
     Stage(
         "prepare",
@@ -101,6 +105,15 @@ STAGES = (
         ),
     ),
     Stage(
+        "preload_images",
+        installation.preload_images,
+        _images_summary,
+        needed=lambda outcome: (
+            bool(outcome.inventory.settings.images.archives)
+            and any(machine_facts.identity for machine_facts in outcome.facts.values())
+        ),
+    ),
+    Stage(
         "etcd",
         installation.upgrade_etcd,
         lambda outcome: f"all members run {outcome.software.etcd_steps[-1].version}",
@@ -124,7 +137,7 @@ STAGES = (
     Stage(
         "images",
         installation.load_images,
-        lambda outcome: f"{_pluralize(sum(len(image.images) for image in outcome.images), 'image')} sent",
+        _images_summary,
         needed=lambda outcome: bool(outcome.inventory.settings.images.archives),
     ),
     Stage(

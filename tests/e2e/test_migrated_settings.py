@@ -187,6 +187,7 @@ def test_coredns_replaces_cluster_dns_and_migrated_settings_are_removable(migrat
     )
     update_settings(migrated_cluster, http_proxy={}, monitoring={})
     migrated_cluster.up()
+    assert "ErrImagePull" not in migrated_cluster.kubectl("get", "events", "--namespace=kube-system")
     assert_names_resolve(migrated_cluster)
     assert (
         migrated_cluster.on("node1", "systemctl is-active cluster-dns metrics-relay", expect=None).split()
@@ -200,6 +201,8 @@ def test_coredns_replaces_cluster_dns_and_migrated_settings_are_removable(migrat
     )
     migrated_cluster.kubeforge("plan", seconds=300)
 
+    # Sending the archives early must not keep `up` from repairing the container runtime.
+    migrated_cluster.on("node1", "systemctl stop containerd")
     update_settings(migrated_cluster, dns=dns)
     migrated_cluster.up()
     assert_names_resolve(migrated_cluster)

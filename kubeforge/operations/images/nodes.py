@@ -98,6 +98,13 @@ def read_containerd_contents(client: paramiko.SSHClient, machine: model.Machine)
     )
 
 
+def is_containerd_responding(client: paramiko.SSHClient, machine: model.Machine) -> bool:
+    """Raises: ssh.Unreachable."""
+    return bool(
+        ssh.run_as_root(client, machine, f"if timeout 10 {CTR} version >/dev/null; then echo yes; fi")
+    )
+
+
 def run_on_machines(
     machines: Sequence[model.Machine],
     state: states.ClusterState,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from kubeforge import errors
@@ -46,6 +46,16 @@ def run(
     """
     with _open_sources(inventory) as sources:
         return push.run(sources, inventory.cluster, state, progress)
+
+
+def run_on_working_nodes(
+    inventory: model.Inventory, state: states.ClusterState, progress: push.Progress, names: Collection[str]
+) -> tuple[push.PushResult, ...]:
+    """Like `run`, but only for those of the named nodes whose containerd responds."""
+    machines = [machine for machine in inventory.cluster if machine.name in names]
+    responds = nodes.run_on_machines(machines, state, nodes.is_containerd_responding)
+    with _open_sources(inventory) as sources:
+        return push.run(sources, [machine for machine in machines if responds[machine.name]], state, progress)
 
 
 def missing_images(inventory: model.Inventory, state: states.ClusterState) -> Mapping[str, tuple[str, ...]]:
