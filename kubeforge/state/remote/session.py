@@ -19,17 +19,18 @@ import paramiko
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import sessions
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import archive, exchange, lock
 
 
-def _can_open_session(client: paramiko.SSHClient) -> bool:
+def _refuses_session(client: paramiko.SSHClient) -> bool:
     try:
         ssh.run(client, "true", timeout=lock.RESPONSE_TIMEOUT_SECONDS)
-    except (OSError, EOFError, paramiko.SSHException):
-        return False
-    return True
+    except (OSError, EOFError, paramiko.SSHException) as error:
+        return isinstance(error, sessions.Refused)  # The next heartbeat notices a broken connection.
+    return False
 
 
 class _LockKeeper:
@@ -41,6 +42,8 @@ class _LockKeeper:
         self.ssh_client: paramiko.SSHClient | None = None
         self._machine_lock: lock.MachineLock | None = None
         self._connection_stack = contextlib.ExitStack()
+        self._second_connection_stack = contextlib.ExitStack()
+        self._allows_one_session = False
         self._stop_event = threading.Event()
         self._thread = threading.Thread(target=self._heartbeat_loop, name=f"lock {machine.name}", daemon=True)
 
@@ -50,17 +53,33 @@ class _LockKeeper:
         Raises: errors.StateError when somebody else has it.
         """
         try:
-            client = self._connect()
-            self._machine_lock = lock.MachineLock(client, self.machine, self._session.lock_holder)
-            # With MaxSessions 1, the lock takes the connection's only session.
-            self.ssh_client = client if _can_open_session(client) else self._connect()
+            self.ssh_client = self._connection_stack.enter_context(
+                ssh.connect(self.machine, self._session.state.known_hosts)
+            )
+            self._machine_lock = lock.MachineLock(self.ssh_client, self.machine, self._session.lock_holder)
+            self._allows_one_session = _refuses_session(self.ssh_client)
         except (ssh.Unreachable, lock.LockLost):
             self._close_connection()
 
-    def _connect(self) -> paramiko.SSHClient:
-        return self._connection_stack.enter_context(
-            ssh.connect(self.machine, self._session.state.known_hosts)
-        )
+    def client_for_commands(self) -> paramiko.SSHClient | None:
+        """Return the lock's connection, or a second one if the lock takes its only session.
+
+        Raises: errors.StateError.
+        """
+        if self.ssh_client is None or not self._allows_one_session:
+            return self.ssh_client
+        # It has no heartbeat, so it goes back to the pool, which checks it before it is reused.
+        self._second_connection_stack.close()
+        try:
+            return self._second_connection_stack.enter_context(
+                ssh.connect(self.machine, self._session.state.known_hosts)
+            )
+        except ssh.Unreachable as error:
+            raise errors.StateError(
+                f"{self.machine.name}: sshd has MaxSessions 1, so sharing the state needs a second login, "
+                f"which failed: {error.cause}",
+                hint=error.hint,
+            ) from error
 
     def start(self) -> None:
         self._thread.start()
@@ -91,6 +110,7 @@ class _LockKeeper:
     def stop(self) -> None:
         """Release the lock, without waiting for an unreachable machine."""
         self._stop_event.set()
+        self._second_connection_stack.close()
         if self._thread.ident is None:
             self._release_lock()
         elif self._machine_lock is not None:
@@ -157,11 +177,14 @@ class Session:
             lock_keeper.start()
 
     def connections(self) -> list[exchange.Connection]:
-        """Return the connections to the reachable machines."""
+        """Return the connections to the reachable machines, for use until the next call.
+
+        Raises: errors.StateError.
+        """
         return [
-            exchange.Connection(lock_keeper.machine, lock_keeper.ssh_client)
+            exchange.Connection(lock_keeper.machine, client)
             for lock_keeper in self._lock_keepers.values()
-            if lock_keeper.ssh_client is not None
+            if (client := lock_keeper.client_for_commands()) is not None
         ]
 
     def publish(self, name: str, *, new: bool, force: bool = False) -> archive.Revision | None:
