@@ -224,7 +224,7 @@ def preload_images(context: Context, outcome: Outcome) -> Outcome:
         results = archives.run_on_working_nodes(inventory, context.state, context.reporter.step, names)
     except errors.MachineError as error:
         for problem in error.problems:
-            context.reporter.note(f"warning: {problem}; its images are sent again after the rollout")
+            context.reporter.note(f"warning: {problem}; missing images are sent after the rollout")
         return outcome
     return update_outcome(outcome, images=results)
 

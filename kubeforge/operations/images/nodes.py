@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -98,11 +99,19 @@ def read_containerd_contents(client: paramiko.SSHClient, machine: model.Machine)
     )
 
 
-def is_containerd_responding(client: paramiko.SSHClient, machine: model.Machine) -> bool:
-    """Raises: ssh.Unreachable."""
-    return bool(
-        ssh.run_as_root(client, machine, f"if timeout 10 {CTR} version >/dev/null; then echo yes; fi")
-    )
+def with_working_containerd(
+    machines: Sequence[model.Machine], state: states.ClusterState
+) -> list[model.Machine]:
+    """Return the machines that are reachable, and whose containerd lists its contents in time."""
+    names = set[str]()
+
+    def probe(client: paramiko.SSHClient, machine: model.Machine) -> None:
+        ssh.run_as_root(client, machine, f"timeout 30 sh -c {shlex.quote(_LIST_CONTENTS_SCRIPT)} >/dev/null")
+        names.add(machine.name)
+
+    with contextlib.suppress(errors.MachineError):
+        run_on_machines(machines, state, probe)
+    return [machine for machine in machines if machine.name in names]
 
 
 def run_on_machines(
@@ -123,7 +132,7 @@ def run_on_machines(
 
     results: dict[str, Result] = {}
     problems: list[ssh.Unreachable] = []
-    with futures.ThreadPoolExecutor(max_workers=min(at_once, len(machines))) as pool:
+    with futures.ThreadPoolExecutor(max_workers=at_once) as pool:
         for name, future in {
             machine.name: pool.submit(connect_and_run, machine) for machine in machines
         }.items():

@@ -53,9 +53,10 @@ def run_on_working_nodes(
 ) -> tuple[push.PushResult, ...]:
     """Like `run`, but only for those of the named nodes whose containerd responds."""
     machines = [machine for machine in inventory.cluster if machine.name in names]
-    responds = nodes.run_on_machines(machines, state, nodes.is_containerd_responding)
+    if not (machines := nodes.with_working_containerd(machines, state)):
+        return ()
     with _open_sources(inventory) as sources:
-        return push.run(sources, [machine for machine in machines if responds[machine.name]], state, progress)
+        return push.run(sources, machines, state, progress)
 
 
 def missing_images(inventory: model.Inventory, state: states.ClusterState) -> Mapping[str, tuple[str, ...]]:
