@@ -68,3 +68,7 @@ def test_failed_ssh_transfer_reports_reason(server: SshServer, tmp_path: Path) -
         nodes.run_on_machines(
             [machine(server, ansible_password="wrong")], state, nodes.read_containerd_contents
         )
+
+
+def test_selection_without_nodes_is_no_error(tmp_path: Path) -> None:
+    assert nodes.run_on_machines([], states.ClusterState(tmp_path), nodes.read_containerd_contents) == {}
