@@ -143,6 +143,8 @@ class Changes:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Apply the files; a rollout holds back those of a service that works, or records how to undo them."""
     units = [match[1] for entry in params["files"] if (match := UNIT_FILE.search(entry["dest"]))]
+    # Removing a drop-in changes its service too, and any daemon-reload would hide that a restart is due.
+    units += [match[1] for path in params["absent"] if (match := UNIT_FILE.search(path)) and match[2]]
     rollout = params.get("rollout")
     state_files = kubelet_state.outdated_files(params["files"])
     needs_drain = kubelet_state.has_assignments(state_files)
@@ -161,7 +163,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     ]
     if (
         apply_file_changes(params, Changes(check=True))["changed"]
-        and not health.must_change_on_all_nodes(units[0], unit_texts[0])
+        and not health.must_change_on_all_nodes(units[0], next(iter(unit_texts), None))
         and health.is_working(units[0], rollout)
     ):
         return {"changed": False, "written": [], "attributes": [], "held": units[0], "drain": needs_drain}
