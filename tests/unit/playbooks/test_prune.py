@@ -49,7 +49,7 @@ class Machine:
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
         (self.root / name).write_text(text)
 
-    def apply(self, role, *names, task="Configure", check=False, step=""):
+    def apply(self, role, *names, task="Configure", check=False, step="", absent=()):
         entries = [
             {
                 "dest": f"{self.root}/{name}",
@@ -62,7 +62,8 @@ class Machine:
             }
             for name in names
         ]
-        params = {"files": entries, "directories": [], "absent": [], "tidy": [], "owner": [role, task]}
+        absent = [f"{self.root}/{name}" for name in absent]
+        params = {"files": entries, "directories": [], "absent": absent, "tidy": [], "owner": [role, task]}
         return files.run(params | {"rollout": {"step": step} if step else None}, check)
 
     def prune(self, *wanted, held=False, check=False, volumes="", **options):
@@ -105,6 +106,18 @@ def test_file_that_a_task_no_longer_writes_is_removed_unless_another_role_has_it
     assert machine.files() == {"etc/ca.crt", "etc/kept.conf", "etc/theirs.conf"}
     machine.create("etc/old.conf", "the administrator's")
     assert not machine.apply("kubelet", "etc/kept.conf")["changed"]
+
+
+def test_rollout_holds_back_the_removal_of_a_drop_in_and_can_revert_it(machine):
+    proxy = {"systemd/system/containerd.service.d/proxy.conf", "etc/proxy.env"}
+    machine.apply("containerd", *proxy)
+    assert machine.apply("containerd", absent=proxy, step="hold")["held"] == "containerd"
+    assert machine.files() == proxy
+    assert machine.apply("containerd", absent=proxy, step="apply")["changed"]
+    assert not machine.files()
+    assert "held" not in machine.apply("containerd", absent=proxy, step="hold")
+    undo.restore_files()
+    assert machine.files() == proxy
 
 
 def test_rollout_holds_back_the_removal_of_a_file_and_can_revert_it(machine):
