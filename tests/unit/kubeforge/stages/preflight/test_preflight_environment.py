@@ -1,6 +1,7 @@
 """Preflight compares the settings with each machine's networks, file system and sudo."""
 
 import cProfile
+import gc
 import re
 
 import msgspec
@@ -213,6 +214,9 @@ def test_checks_do_not_grow_faster_than_a_cluster_whose_nodes_route_to_each_othe
         inventory = load.load(path)
         routes = [f"route=10.244.{number}.0/24 via 192.168.1.{20 + number}" for number in range(size)]
         facts_by_name = dict.fromkeys(workers, facts.parse(SUITABLE + "\n".join(routes)))
+        # Neither cold caches nor the finalizers of other tests' objects may count.
+        checks.problems(inventory, facts_by_name)
+        gc.collect()
         with cProfile.Profile() as profile:
             assert checks.problems(inventory, facts_by_name) == []
         return sum(entry.callcount for entry in profile.getstats())
