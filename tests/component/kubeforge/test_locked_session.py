@@ -22,7 +22,7 @@ pytestmark = [
 
 @pytest.fixture
 def server(tmp_path):
-    server = sshd.Sshd(tmp_path)  # It has a /run of its own for the lock file.
+    server = sshd.Sshd(tmp_path)  # The lock file is in its private /run.
     yield server
     masters.close_idle()
     server.stop()
@@ -41,7 +41,7 @@ def machines_with_state(locked):
 
 
 @pytest.mark.parametrize(("max_sessions", "logins"), [(1, 2), (2, 1)])
-def test_state_is_found_beside_the_lock(server, max_sessions, logins):
+def test_state_is_found_while_the_lock_is_held(server, max_sessions, logins):
     server.start(f"MaxSessions {max_sessions}")
     with lock(server) as locked:
         assert machines_with_state(locked) == machines_with_state(locked) == ["w1"]
