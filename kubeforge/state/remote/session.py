@@ -53,11 +53,12 @@ class _LockKeeper:
         Raises: errors.StateError when somebody else has it.
         """
         try:
-            self.ssh_client = self._connection_stack.enter_context(
+            client = self._connection_stack.enter_context(
                 ssh.connect(self.machine, self._session.state.known_hosts)
             )
-            self._machine_lock = lock.MachineLock(self.ssh_client, self.machine, self._session.lock_holder)
-            self._allows_one_session = _refuses_session(self.ssh_client)
+            self._machine_lock = lock.MachineLock(client, self.machine, self._session.lock_holder)
+            self._allows_one_session = _refuses_session(client)
+            self.ssh_client = client  # Another thread may use it from here on.
         except (ssh.Unreachable, lock.LockLost):
             self._close_connection()
 
