@@ -122,7 +122,7 @@ def test_interrupt_stops_ansible_and_its_children(
                 started.read_text()
             raise KeyboardInterrupt
 
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(KeyboardInterrupt):
         ansible.run(write_playbook(tmp_path, hang), state, 2, stop)
     for process in Path("/proc").glob("[0-9]*/cmdline"):
@@ -132,7 +132,7 @@ def test_interrupt_stops_ansible_and_its_children(
         except OSError:
             continue
     assert processes == []
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before  # threads of earlier tests may have ended
 
 
 def test_threaded_tasks_run_concurrently_with_per_machine_variables(
