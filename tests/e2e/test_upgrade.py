@@ -13,7 +13,9 @@ from collections.abc import Iterator
 import pytest
 
 from kubeforge.stages.bundle import release
+from tests import egress
 from tests.e2e import power_loss, workload_checks
+from tests.e2e.busy import update_settings
 from tests.e2e.cluster import (
     ON_THIS_DISK,
     ROLLOUT_SECONDS,
@@ -141,10 +143,25 @@ def test_distribution_package_update_keeps_containers_running(cluster: Cluster) 
     assert '"etcd"' in blacklist and '"containerd"' in blacklist
 
 
+def containerd_has_proxy(cluster: Cluster) -> bool:
+    command = "xargs -0 </proc/$(systemctl show --value --property=MainPID containerd)/environ"
+    return "HTTP_PROXY=" in cluster.on("cp1", command)
+
+
+@pytest.mark.tier3
+def test_proxy_is_added_after_the_upgrade(cluster: Cluster) -> None:
+    """The rollback has to remove it again."""
+    proxy = {"url": "http://10.95.0.2:3128", "no_proxy": egress.mirror_hosts("bookworm")}
+    update_settings(cluster, http_proxy=proxy)
+    cluster.up()
+    assert containerd_has_proxy(cluster)
+
+
 def test_rollback_causes_no_disruption(cluster: Cluster, old_release: str) -> None:
     cluster.kubectl("-n", NAMESPACE, "create", "secret", "generic", "new", "--from-literal=key=value")
     print(run_command_under_traffic(cluster, "rollback", "--yes"))
     assert installed_releases(cluster) == {old_release}
+    assert not containerd_has_proxy(cluster)
     # The older release reads what the newer one wrote, and goes on with the cluster.
     assert cluster.get("secret", "new", namespace=NAMESPACE)["data"] == {"key": "dmFsdWU="}
     cluster.kubectl("-n", NAMESPACE, "scale", "deployment/web", "--replicas=5")

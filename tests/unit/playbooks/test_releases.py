@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import tarfile
 from pathlib import Path
 
@@ -165,3 +166,39 @@ def test_resumed_adoption_still_restores_original_files(machine_root):
     assert read(machine_root, CONFIG) == f"{SIGNED}old" and not list(
         Path(f"{machine_root}{UNIT}.d").iterdir()
     )
+
+
+PROXY = (
+    "/etc/kubeforge/containerd-proxy.env",
+    "/etc/systemd/system/containerd.service.d/kubeforge-proxy.conf",
+)
+
+
+def set_proxy(machine_root, url):
+    for path in PROXY:
+        Path(f"{machine_root}{path}").unlink(missing_ok=True)
+        if url:
+            write(machine_root, path, f"{SIGNED}{url}")
+
+
+@pytest.mark.parametrize(("old", "new"), [("a", "b"), ("a", ""), ("", "b"), ("a", "a"), ("", "")])
+def test_rollback_reverts_the_proxy_of_containerd_and_marks_it_for_a_restart(machine_root, old, new):
+    write(machine_root, "/etc/containerd/config.toml", SIGNED)
+    config = Path(machine_root, "etc/containerd/config.toml")
+    os.utime(config, (0, 0))
+    set_proxy(machine_root, old)
+    releases.save_release("1", machine_root)
+    set_proxy(machine_root, new)
+    _, newer = rollback.restore_saved_files(f"{machine_root}{releases.ROOT}/releases/1", machine_root)
+    assert sorted(newer) == (list(PROXY) if new and not old else [])
+    if old:
+        assert [read(machine_root, path) for path in PROXY] == [f"{SIGNED}{old}"] * 2
+    assert (config.stat().st_mtime > 0) == (old != new)
+
+
+def test_rollback_keeps_the_proxy_if_the_upgrade_did_not_record_it(machine_root):
+    saved = f"{releases.ROOT}/releases/1"
+    for path in (UNIT, CONFIG, releases.MARK):
+        write(machine_root, f"{saved}/files{path}", read(machine_root, path))
+    set_proxy(machine_root, "a")
+    assert rollback.restore_saved_files(f"{machine_root}{saved}", machine_root) == ([], [])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import Any
 
@@ -77,16 +78,23 @@ def restore_saved_files(place: str, top: str = "") -> tuple[list[str], list[str]
         if f"ExecStart={health.THIRD_PARTY}" in read_text_or_empty(f"{top}{UNITS}{name}.service")
         for path in (f"{UNITS}{name}.service", *READS[name])
     }
+    if not os.path.exists(f"{place}/{releases.PROXY_RECORDED}"):
+        retained_paths.update(releases.CONTAINERD_PROXY)
     changed_paths = sorted(
         path
         for path in saved_paths - retained_paths
         if differs_from_saved_copy(f"{top}{path}", f"{files}{path}")
     )
-    for path in changed_paths:
-        releases.copy_file(f"{files}{path}", f"{top}{path}")
-    return changed_paths, [
+    newer_paths = [
         path for path in releases.release_file_paths(top) if path not in saved_paths | retained_paths
     ]
+    if {*changed_paths, *newer_paths}.intersection(releases.CONTAINERD_PROXY):
+        # A newer configuration makes containerd restart, also when an interrupted rollback is repeated.
+        with contextlib.suppress(FileNotFoundError):
+            os.utime(f"{top}{READS['containerd'][0]}")
+    for path in changed_paths:
+        releases.copy_file(f"{files}{path}", f"{top}{path}")
+    return changed_paths, newer_paths
 
 
 def with_current_encryption_flags(kept: str, now: str) -> str:
