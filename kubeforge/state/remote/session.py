@@ -67,8 +67,9 @@ class _LockKeeper:
 
         Raises: errors.StateError.
         """
-        if self.ssh_client is None or not self._allows_one_session:
-            return self.ssh_client
+        client = self.ssh_client
+        if client is None or not self._allows_one_session:
+            return client
         # It has no heartbeat, so it goes back to the pool, which checks it before it is reused.
         self._second_connection_stack.close()
         try:
@@ -76,6 +77,8 @@ class _LockKeeper:
                 ssh.connect(self.machine, self._session.state.known_hosts)
             )
         except ssh.Unreachable as error:
+            if not _refuses_session(client):
+                return None  # The machine has gone down since the last heartbeat.
             raise errors.StateError(
                 f"{self.machine.name}: sshd has MaxSessions 1, so sharing the state needs a second login, "
                 f"which failed: {error.cause}",

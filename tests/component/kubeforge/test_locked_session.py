@@ -67,3 +67,10 @@ def test_failed_second_login_is_reported_and_keeps_the_lock(server):
         server.authorized_keys.write_text(keys)
         with pytest.raises(errors.StateError, match="has been running"), lock(server):
             pass
+
+
+def test_machine_that_has_just_gone_down_is_not_blamed_on_its_session_limit(server):
+    server.start("MaxSessions 1")
+    with lock(server) as locked:
+        server.stop()
+        assert not locked.connections()
