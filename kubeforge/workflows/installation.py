@@ -216,7 +216,7 @@ def update_packages(context: Context, outcome: Outcome) -> Outcome:
 def preload_images(context: Context, outcome: Outcome) -> Outcome:
     """Load the archives' images on running nodes, before a rollout or a built-in object needs them.
 
-    A node's failure does not stop the run, which may be the one that repairs it.
+    A broken node or archive does not stop the run yet, because it may be the one that repairs the cluster.
     """
     inventory = limited_runs.machines_within_limit(outcome.inventory, context.scope)
     names = {name for name, machine_facts in outcome.facts.items() if machine_facts.identity}
@@ -225,6 +225,9 @@ def preload_images(context: Context, outcome: Outcome) -> Outcome:
     except errors.MachineError as error:
         for problem in error.problems:
             context.reporter.note(f"warning: {problem}; missing images are sent after the rollout")
+        return outcome
+    except errors.BundleError as error:
+        context.reporter.note(f"warning: no images were sent before the rollout: {error}")
         return outcome
     return update_outcome(outcome, images=results)
 

@@ -125,8 +125,8 @@ def run(
         raise errors.BundleError(
             "\n".join(problems),
             hint=(
-                "nothing was sent; select the matching machines with -m, or build the image for all "
-                "architectures"
+                "nothing was sent; build the image for all architectures, or send it to the matching "
+                "machines with: kubeforge images push FILE -m MACHINE"
             ),
         )
 

@@ -60,12 +60,14 @@ def run_on_working_nodes(
 
 
 def missing_images(inventory: model.Inventory, state: states.ClusterState) -> Mapping[str, tuple[str, ...]]:
-    """Return the images that each node lacks.
+    """Return the images that each node lacks, which are all of them if its containerd does not run yet.
 
     Raises: as `run`.
     """
     with _open_sources(inventory) as sources:
-        contents_by_node = nodes.run_on_machines(inventory.cluster, state, nodes.read_containerd_contents)
-        return {
+        working_nodes = nodes.with_working_containerd(inventory.cluster, state)
+        contents_by_node = nodes.run_on_machines(working_nodes, state, nodes.read_containerd_contents)
+        all_images = tuple(dict.fromkeys(image.name for _, image in sources))
+        return {machine.name: all_images for machine in inventory.cluster} | {
             name: push.plan_upload(sources, contents).names for name, contents in contents_by_node.items()
         }
