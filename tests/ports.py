@@ -8,8 +8,11 @@ import socket
 
 #: Below the kernel's range for outgoing connections, one of which could take a port before its server binds.
 _FIRST, _COUNT = 12000, 18000
+_WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 #: Every process starts elsewhere, and no port comes twice: logs and stores of tests are named after ports.
-_offsets = itertools.count(os.getpid() * 97)
+#: The workers of one run take turns, so that two of them do not get a port before either has bound it.
+_offsets = itertools.count(os.getpid() * 97 * _WORKERS + _WORKER, _WORKERS)
 
 
 def free_port() -> int:

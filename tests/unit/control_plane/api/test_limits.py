@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import random
 import re
@@ -30,6 +31,7 @@ def lines_run(work: Callable[[], object]) -> int:
         return trace
 
     previous = sys.gettrace()
+    gc.collect()  # The finalizers of other tests' objects would count.
     sys.settrace(trace)
     try:
         work()
