@@ -12,7 +12,12 @@ from pathlib import Path
 import msgspec
 import pytest
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import protocol
-from ansible_collections.kubeforge.machine.plugins.remote import function_checks, health, service_checks
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
+    function_checks,
+    health,
+    service_checks,
+)
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from control_plane.api.resources import NAMESPACES
@@ -186,3 +191,14 @@ def test_program_runs_on_the_python_of_a_machine_and_reports_functions(tmp_path:
     report = msgspec.convert(protocol.parse_result(output.decode()), service_health.Report)
     service = report.services["kube-controller-manager"]
     assert set(service.functions.values()) == {"", "cronjob-controller is turned off"}
+
+
+@pytest.mark.parametrize(("companion", "works"), [("*", True), ("*,-csrapproving", False), ("", False)])
+def test_companion_approves_csrs_for_upstream_controller_manager(tmp_path, monkeypatch, companion, works):
+    approver = "certificatesigningrequest-approving-controller"
+    monkeypatch.setattr(command, "UNITS", str(tmp_path))
+    if companion:
+        (tmp_path / "companion-controllers.service").write_text(f"ExecStart=/a --controllers={companion}\n")
+    service = service_checks.Service("kube-controller-manager", [f"--controllers=*,-{approver}"], "127.0.0.1")
+    problems = [problem for problem in function_checks.results_of(service, {}).values() if problem]
+    assert problems == ([] if works else [f"{approver} is turned off"])

@@ -22,7 +22,7 @@ from concurrent import futures
 from contextlib import closing
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import service_checks
+from ansible_collections.kubeforge.machine.plugins.remote import command, service_checks
 
 Problem = service_checks.Problem
 Service = service_checks.Service
@@ -49,8 +49,9 @@ _STABLE_APIS = (
     "scheduling.k8s.io/v1",
     "storage.k8s.io/v1",
 )
+_APPROVER = "certificatesigningrequest-approving-controller"
 _SLOW_CONTROLLERS = {
-    "certificatesigningrequest-approving-controller": "csrapproving",
+    _APPROVER: "csrapproving",
     "certificatesigningrequest-signing-controller": "csrsigning",
     "cronjob-controller": "cronjob",
     "ephemeral-volume-controller": "ephemeral-volume",
@@ -255,8 +256,11 @@ def _require_controller(selection: list[str], names: tuple[str, str]) -> None:
 
 def _controller_manager_checks(service: Service, request: dict[str, Any]) -> Checks:
     selection = service.flag("controllers", "*").split(",")
+    # Next to upstream's binary, whose approver is turned off, the companion approves CSRs.
+    companion = command.read_unit_command("companion-controllers").flag("controllers")
     for names in _SLOW_CONTROLLERS.items():
-        yield f"controllers:{names[0]}", functools.partial(_require_controller, selection, names)
+        entries = companion.split(",") if companion and names[0] == _APPROVER else selection
+        yield f"controllers:{names[0]}", functools.partial(_require_controller, entries, names)
 
 
 CHECKS: dict[str, Callable[[Service, dict[str, Any]], Checks]] = {
