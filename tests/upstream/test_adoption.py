@@ -97,6 +97,23 @@ def watch_health_check_port(cluster):
     print(f"healthCheckNodePort closed for {max(b - a for a, b in itertools.pairwise(successes)):.1f} s")
 
 
+_OCCUPY = """
+import contextlib, socket, sys, time
+for _ in range(100_000):
+    with contextlib.suppress(OSError), socket.create_server(("", int(sys.argv[1]))):
+        time.sleep(8)
+        break
+    time.sleep(0.005)
+"""
+
+
+def occupy_health_check_port_during_handover(cluster):
+    """Makes the next kube-proxy find the port in use, as if the previous one were slow to exit."""
+    port = cluster.get("service/local", namespace=NAMESPACE)["spec"]["healthCheckNodePort"]
+    cluster.kubeadm.write("w1", "/run/occupy.py", _OCCUPY)
+    cluster.kubeadm.shell("w1", f"systemd-run --collect python3 /run/occupy.py {port}")
+
+
 class _Webhook(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -273,7 +290,9 @@ def test_adoption_can_keep_upstream_binaries_and_be_undone(cluster):
         busy.run_without_disruption(cluster, "adopt", "--yes")
         cluster.assert_works(version)
         assert cluster.kubeadm.shell("cp1", "systemctl is-active companion-controllers").strip() == "active"
-        busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
+        occupy_health_check_port_during_handover(cluster)
+        with watch_health_check_port(cluster):
+            busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
     finally:
         busy.update_settings(cluster, upstream={})
     assert cluster.files() == cluster.original_files

@@ -18,6 +18,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     etcdctl,
     health,
+    proxy_ports,
     releases,
     safe_remove,
     systemd,
@@ -111,6 +112,7 @@ def await_pod_exit() -> None:
 
 
 def await_pod_start() -> None:
+    proxy_ports.record()
     # Ours is killed, because upstream's retries a port that is in use only at its next full sync.
     stop = "systemctl stop --no-block kube-proxy; systemctl kill --signal=KILL kube-proxy"
     _start_proxy_handover(f"until {_PROXY_POD}; do sleep 0.05; done; {stop}")
@@ -151,7 +153,6 @@ def restore_component(name: str, params: dict[str, Any]) -> None:
         _wait_until_no_problem(lambda: _quorum_risk_reason(params))
     elif name == "kube-proxy":
         _wait_until_no_problem(lambda: "" if _has_proxy_pod() else "the pod of kube-proxy has not started")
-        systemd.systemctl("stop", _HANDOVER)
     # The kubelet creates a static pod's mirror pod before it starts the containers. An API server without
     # etcd would keep it waiting for minutes, whereas it goes on at once if the connection is refused.
     is_last_member = name == "etcd" and not params["members"] and adoption_files.was_static_pod(name)
@@ -166,6 +167,9 @@ def restore_component(name: str, params: dict[str, Any]) -> None:
             _systemctl("start", "--no-block", "kube-apiserver")
     if pauses_api:
         health.wait_until_healthy(["kube-apiserver"], params)
+    if name == "kube-proxy":
+        systemd.systemctl("stop", _HANDOVER)
+        proxy_ports.reopen()
 
 
 def _switch_back_to_previous(name: str) -> None:
