@@ -227,6 +227,8 @@ def preload_images(context: Context, outcome: Outcome) -> Outcome:
             context.reporter.note(f"warning: {problem}; missing images are sent after the rollout")
         return outcome
     except errors.BundleError as error:
+        if inventory.settings.dns.provider != "kubeforge":
+            raise  # The rollout may remove cluster-dns, and its replacement would have no image.
         context.reporter.note(f"warning: no images were sent before the rollout: {error}")
         return outcome
     return update_outcome(outcome, images=results)

@@ -21,7 +21,9 @@ def inventory(tmp_path):
     server = SshServer({"PATH": f"{tmp_path}:/usr/bin:/bin"})
     variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
     machine = model.Machine(name="w1", address="127.0.0.1", groups=("workers",), variables=variables)
-    settings = SimpleNamespace(images=SimpleNamespace(archives=["app.tar"]))
+    settings = SimpleNamespace(
+        images=SimpleNamespace(archives=["app.tar"]), dns=SimpleNamespace(provider="kubeforge")
+    )
     yield model.Inventory(machines=(machine,), path=tmp_path / "inventory.yml", settings=settings)
     server.close()
 
@@ -46,3 +48,6 @@ def test_damaged_archive_fails_the_run_only_after_the_machines_are_repaired(inve
     assert "app.tar" in notes[0]
     with pytest.raises(errors.BundleError):
         installation.load_images(context, outcome)
+    inventory.settings.dns.provider = "coredns"  # It may need the archive once cluster-dns is removed.
+    with pytest.raises(errors.BundleError):
+        installation.preload_images(context, outcome)
