@@ -193,12 +193,26 @@ def test_program_runs_on_the_python_of_a_machine_and_reports_functions(tmp_path:
     assert set(service.functions.values()) == {"", "cronjob-controller is turned off"}
 
 
-@pytest.mark.parametrize(("companion", "works"), [("*", True), ("*,-csrapproving", False), ("", False)])
-def test_companion_approves_csrs_for_upstream_controller_manager(tmp_path, monkeypatch, companion, works):
+@pytest.mark.parametrize(
+    ("directory", "companion", "works"),
+    [
+        ("software", "*", True),
+        ("software", "*,-csrapproving", False),
+        ("software", "", False),
+        ("venv", "*", False),
+    ],
+)
+def test_companion_approves_csrs_for_upstream_controller_manager(
+    tmp_path, monkeypatch, directory, companion, works
+):
     approver = "certificatesigningrequest-approving-controller"
     monkeypatch.setattr(command, "UNITS", str(tmp_path))
     if companion:
         (tmp_path / "companion-controllers.service").write_text(f"ExecStart=/a --controllers={companion}\n")
-    service = service_checks.Service("kube-controller-manager", [f"--controllers=*,-{approver}"], "127.0.0.1")
+    service = service_checks.Service(
+        "kube-controller-manager",
+        [f"/opt/kubeforge/{directory}/a", f"--controllers=*,-{approver}"],
+        "127.0.0.1",
+    )
     problems = [problem for problem in function_checks.results_of(service, {}).values() if problem]
     assert problems == ([] if works else [f"{approver} is turned off"])

@@ -87,3 +87,13 @@ def test_rollout_stops_only_for_a_function_that_worked_before() -> None:
 def test_status_reports_only_functions_that_every_cluster_needs(check: str, is_reported: bool) -> None:
     service = service_health.with_essential_functions(service_health.Service(functions={check: "500"}))
     assert bool(service.problem) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("address", "expected"),
+    [("0.0.0.0", ("0.0.0.0", 10249)), ("::1", ("::1", 10249)), ("[::1]:99", ("[::1]", 99))],
+)
+def test_kube_proxy_address_without_a_port_has_the_default_port(address, expected):
+    service = service_checks.Service("kube-proxy", [f"--metrics-bind-address={address}"], "127.0.0.1")
+    found = service_checks._kube_proxy_bind_address(service, "metrics-bind-address", "", "127.0.0.1:10249")
+    assert found == expected

@@ -257,7 +257,8 @@ def _require_controller(selection: list[str], names: tuple[str, str]) -> None:
 def _controller_manager_checks(service: Service, request: dict[str, Any]) -> Checks:
     selection = service.flag("controllers", "*").split(",")
     # Next to upstream's binary, whose approver is turned off, the companion approves CSRs.
-    companion = command.read_unit_command("companion-controllers").flag("controllers")
+    is_upstream = "".join(service.arguments[:1]).startswith("/opt/kubeforge/software/")
+    companion = command.read_unit_command("companion-controllers").flag("controllers") if is_upstream else ""
     for names in _SLOW_CONTROLLERS.items():
         entries = companion.split(",") if companion and names[0] == _APPROVER else selection
         yield f"controllers:{names[0]}", functools.partial(_require_controller, entries, names)

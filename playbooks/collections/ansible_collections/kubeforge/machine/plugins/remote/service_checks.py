@@ -9,6 +9,7 @@ import base64
 import calendar
 import email.utils
 import http.client
+import ipaddress
 import json
 import os
 import re
@@ -244,6 +245,8 @@ def _kube_proxy_bind_address(service: Service, flag: str, field: str, default: s
     address = service.flag(flag, default)
     if service.flag("config"):
         address = read_yaml_scalar(service.flag("config"), field, address)
+    with suppress(ValueError):  # The port is optional.
+        return str(ipaddress.ip_address(address)), int(default.rpartition(":")[2])
     host, _, port = address.rpartition(":")
     return host, int(port)
 
