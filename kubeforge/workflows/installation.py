@@ -216,7 +216,7 @@ def update_packages(context: Context, outcome: Outcome) -> Outcome:
 def preload_images(context: Context, outcome: Outcome) -> Outcome:
     """Load the archives' images on running nodes, before a rollout or a built-in object needs them.
 
-    A broken node or archive does not stop the run yet, because it may be the one that repairs the cluster.
+    The run may be a repair, so a broken node does not stop it. A broken archive does if DNS may need it.
     """
     inventory = limited_runs.machines_within_limit(outcome.inventory, context.scope)
     names = {name for name, machine_facts in outcome.facts.items() if machine_facts.identity}

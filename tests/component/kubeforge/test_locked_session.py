@@ -41,7 +41,7 @@ def machines_with_state(locked):
 
 
 @pytest.mark.parametrize(("max_sessions", "logins"), [(1, 2), (2, 1)])
-def test_state_is_found_while_the_lock_is_held(server, max_sessions, logins):
+def test_state_is_found_while_the_cluster_is_locked(server, max_sessions, logins):
     server.start(f"MaxSessions {max_sessions}")
     with lock(server) as locked:
         assert machines_with_state(locked) == machines_with_state(locked) == ["w1"]
