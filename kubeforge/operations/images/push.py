@@ -57,6 +57,22 @@ def architecture_problems(sources: Sequence[Source], architectures: Mapping[str,
             yield f"{name} {detail}, and {_format_machines_with_verb(machines)} {architecture}"
 
 
+def require_architectures(sources: Sequence[Source], contents_by_node: Mapping[str, nodes.Contents]) -> None:
+    """Raise errors.BundleError if an image lacks the architecture of one of the nodes."""
+    if problems := tuple(
+        architecture_problems(
+            sources, {name: node_contents.architecture for name, node_contents in contents_by_node.items()}
+        )
+    ):
+        raise errors.BundleError(
+            "\n".join(problems),
+            hint=(
+                "nothing was sent; build the image for all architectures, or send it to the matching "
+                "machines with: kubeforge images push FILE -m MACHINE"
+            ),
+        )
+
+
 def _format_machines_with_verb(machines: Sequence[str]) -> str:
     names_text = ", ".join(machines[:5]) + (f" and {len(machines) - 5} more" if len(machines) > 5 else "")
     return f"{names_text} {'is' if len(machines) == 1 else 'are'}"
@@ -117,18 +133,7 @@ def run(
     naming the machines that failed, after the others have finished.
     """
     contents_by_node = nodes.run_on_machines(machines, state, nodes.read_containerd_contents)
-    if problems := tuple(
-        architecture_problems(
-            sources, {name: node_contents.architecture for name, node_contents in contents_by_node.items()}
-        )
-    ):
-        raise errors.BundleError(
-            "\n".join(problems),
-            hint=(
-                "nothing was sent; build the image for all architectures, or send it to the matching "
-                "machines with: kubeforge images push FILE -m MACHINE"
-            ),
-        )
+    require_architectures(sources, contents_by_node)
 
     def push_to_node(client: paramiko.SSHClient, machine: model.Machine) -> PushResult:
         contents = contents_by_node[machine.name]

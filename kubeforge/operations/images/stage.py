@@ -67,6 +67,7 @@ def missing_images(inventory: model.Inventory, state: states.ClusterState) -> Ma
     with _open_sources(inventory) as sources:
         working_nodes = nodes.with_working_containerd(inventory.cluster, state)
         contents_by_node = nodes.run_on_machines(working_nodes, state, nodes.read_containerd_contents)
+        push.require_architectures(sources, contents_by_node)
         all_images = tuple(dict.fromkeys(image.name for _, image in sources))
         return {machine.name: all_images for machine in inventory.cluster} | {
             name: push.plan_upload(sources, contents).names for name, contents in contents_by_node.items()

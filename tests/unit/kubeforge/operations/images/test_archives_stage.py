@@ -34,6 +34,15 @@ def test_node_without_a_running_containerd_lacks_every_image(inventory, tmp_path
     assert missing == {"w1": ("docker.io/shop/app:1",)}
 
 
+def test_plan_reports_an_archive_for_another_architecture(inventory, tmp_path):
+    made.write_docker_archive(tmp_path / "app.tar", "shop/app:1")
+    for name, script in {"ctr": "true", "uname": "echo aarch64"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    with pytest.raises(errors.BundleError, match="shop/app:1 is for amd64, and w1 is arm64"):
+        stage.missing_images(inventory, states.ClusterState(tmp_path / "state"))
+
+
 def test_damaged_archive_fails_the_run_only_after_the_machines_are_repaired(inventory, tmp_path, monkeypatch):
     (tmp_path / "app.tar").write_bytes(b"junk" * 500)
     monkeypatch.setattr(nodes, "with_working_containerd", lambda machines, state: machines)
