@@ -53,14 +53,10 @@ def _config_error(text: str) -> errors.ConfigError:
     return errors.ConfigError([f"kubeforge.scheduler: {text}"], hint="nothing was changed")
 
 
-def _get_or_build_wheel(path: Path, progress: Progress) -> Path:
-    """Return a given wheel, or build one from a directory and cache it until the sources change."""
-    if path.suffix == ".whl" and path.is_file():
-        return path
-    if not (path / "pyproject.toml").is_file():
-        raise _config_error(f"plugins: {path} is neither a wheel nor a directory with a pyproject.toml")
-    sources = {
-        str(file.relative_to(path)): cache.file_digest(file)
+def source_files(path: Path) -> list[Path]:
+    """Return the files of a plugin's directory that its wheel is built from."""
+    return [
+        file
         for file in sorted(path.rglob("*"))
         if file.is_file()
         and not any(
@@ -68,7 +64,16 @@ def _get_or_build_wheel(path: Path, progress: Progress) -> Path:
             for segment in file.relative_to(path).parts
             for pattern in python_dependencies.IGNORED_PATTERNS
         )
-    }
+    ]
+
+
+def _get_or_build_wheel(path: Path, progress: Progress) -> Path:
+    """Return a given wheel, or build one from a directory and cache it until the sources change."""
+    if path.suffix == ".whl" and path.is_file():
+        return path
+    if not (path / "pyproject.toml").is_file():
+        raise _config_error(f"plugins: {path} is neither a wheel nor a directory with a pyproject.toml")
+    sources = {str(file.relative_to(path)): cache.file_digest(file) for file in source_files(path)}
 
     def build_wheel(directory: Path) -> None:
         progress(f"building the wheel of {path.name}")

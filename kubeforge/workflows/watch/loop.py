@@ -19,9 +19,8 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
-from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
-from kubeforge.stages.addons import sources
+from kubeforge.stages.bundle import release
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.state.remote import stage as remote_state
@@ -29,18 +28,17 @@ from kubeforge.workflows import migration, pipeline
 from kubeforge.workflows.watch import (
     autoscaler_client,
     certificate_expiry,
-    git_checkout,
     observations,
     pools,
+    removal_guard,
     repair_policy,
 )
 from kubeforge.workflows.watch.backoff import MessageDeduplicator, RetrySchedule
+from kubeforge.workflows.watch.inventory_source import PULL_SECONDS, InventorySource, local_files_fingerprint
 
 ContextFactory = Callable[
     [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]
 ]
-PULL_SECONDS = 60.0
-"""Seconds between checks for others' changes to the inventory in git and to the remote state."""
 
 
 class Action(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,11 +79,12 @@ class Watch:
         self._clock = clock
         self._retry_schedule = RetrySchedule()
         self._deduplicator = MessageDeduplicator()
-        self._inventory: model.Inventory | None = None
+        self._source = InventorySource(load, self._log_error_if_changed)
+        self._cluster_name = ""
         self._autoscaler: autoscaler_client.Autoscaler | None = None
         self._down_since: dict[str, float] = {}
         self._repair_attempted_machines: set[str] = set()
-        self._next_run_at = {"pull": 0.0, "state": 0.0}
+        self._next_run_at = {"state": 0.0}
         self._last_scale_up: float | None = None
         self._failed_pools: dict[str, str] = {}
         self._cordoned_nodes: tuple[str, ...] = ()
@@ -99,12 +98,13 @@ class Watch:
         """Reconcile until interrupted."""
         while True:
             self.reconcile_once()
-            settings = self._inventory.settings.watch if self._inventory else WatchSettings()
+            inventory = self._source.last_valid
+            settings = inventory.settings.watch if inventory else WatchSettings()
             time.sleep(settings.scan_interval.total_seconds())
 
     def reconcile_once(self) -> None:
         """Run one iteration."""
-        inventory = self._read_inventory()
+        inventory = self._source.read(self._clock())
         if inventory is None:
             return
         state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
@@ -123,6 +123,9 @@ class Watch:
         if self._deduplicator.is_new_message(topic, text) and text:
             self._log(text)
 
+    def _log_error_if_changed(self, topic: str, error: errors.KubeforgeError | None) -> None:
+        self._log_if_changed(topic, _format_error(error) if error else "")
+
     def _is_task_due(self, task: str, seconds: float) -> bool:
         now = self._clock()
         # Report mode checks immediately. Otherwise the loop has just started with an `up`.
@@ -136,32 +139,20 @@ class Watch:
 
     # --- choosing an action
 
-    def _read_inventory(self) -> model.Inventory | None:
-        """Return the current inventory, or the last valid one while it has errors."""
-        try:
-            if (
-                self._inventory
-                and self._is_task_due("pull", PULL_SECONDS)
-                and git_checkout.has_upstream(self._inventory.path)
-            ):
-                git_checkout.pull(self._inventory.path)
-            self._deduplicator.is_new_message("pull", "")
-        except errors.KubeforgeError as error:
-            self._log_if_changed("pull", _format_error(error))
-        try:
-            self._inventory = self._load_inventory()
-            self._deduplicator.is_new_message("inventory", "")
-        except errors.KubeforgeError as error:
-            self._log_if_changed("inventory", _format_error(error))
-        return self._inventory
-
     def _next_action(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
         """Return the first necessary action that is not in backoff.
 
         Raises: errors.KubeforgeError if the cluster cannot be observed.
         """
-        if not members.read(state):
+        has_members = bool(members.read(state))
+        if self._cluster_name and not (has_members and inventory.settings.name == self._cluster_name):
+            raise errors.StateError(
+                f"the cluster {self._cluster_name} was deleted, or the inventory has another name now",
+                hint=f"to create or watch {inventory.settings.name}, restart kubeforge watch",
+            )
+        if not has_members:
             return self._inventory_change_action(inventory, state)
+        self._cluster_name = inventory.settings.name
         nodes = None
         try:
             nodes = observations.ready(inventory.settings, state)
@@ -207,16 +198,9 @@ class Watch:
             "inventory"
         ):
             return None
-        current_members = members.read(state)
-        departed_members = removal_plan.find_removals(inventory, current_members).gone
-        names = ", ".join(machine.name for machine in departed_members)
-        refusal = (
-            f"{names}: most machines were removed from the inventory; if that is intended, run: kubeforge up"
-        )
-        self._log_if_changed(
-            "departures", refusal if 2 * len(departed_members) > len(current_members) else ""
-        )
-        if 2 * len(departed_members) > len(current_members):
+        refusal = removal_guard.refusal(inventory, state)
+        self._log_if_changed("departures", refusal)
+        if refusal:
             return None
         reason = "the inventory has changed" if applied_digest else "watching starts with an up"
         return Action(key="inventory", text=f"{reason}: {'; '.join(lines) or 'settings'}")
@@ -360,15 +344,24 @@ class Watch:
 
     def _apply_action(self, action: Action, inventory: model.Inventory, context: pipeline.Context) -> None:
         state, old_sizes = context.state, pool_sizes.read(context.state)
-        if action.notes is not None:
-            pool_sizes.write(state, action.notes)
         try:
             desired_inventory = self._load_inventory()
+            # Every action applies the whole inventory, so a repair would remove those machines too.
+            if refusal := removal_guard.refusal(desired_inventory, state):
+                raise errors.ConfigError([refusal])
+            files = local_files_fingerprint(desired_inventory)  # They can change during the run.
+            old_digest = _applied_inventory_digest(state)
+            was_applied = _inventory_digest(desired_inventory, files) == old_digest
+            if old_digest and not was_applied:  # If this run fails, a revert has to be applied too.
+                states.write_atomic(state.applied_inventory_hash_file, "unfinished")
+            if action.notes is not None:
+                pool_sizes.write(state, action.notes)
+                desired_inventory = self._load_inventory()
             if action.dead:
                 self._remove_dead_machines(action.dead, desired_inventory, context)
             # A failing add-on must not make a machine change count as failed.
-            can_restore = action.notes is None and not action.dead
-            stages = pipeline.STAGES if can_restore else pipeline.stages_up_to("remove_replaced")
+            is_full_run = action.notes is None and not action.dead
+            stages = pipeline.STAGES if is_full_run else pipeline.stages_up_to("remove_replaced")
             outcome = migration.run(context, desired_inventory, self._load_inventory, stages)
             for line in outcome.follow_ups:
                 self._log(line)
@@ -376,7 +369,12 @@ class Watch:
             if action.notes is not None:
                 self._roll_back_scaling(action, old_sizes, inventory, context)
             raise
-        states.write_atomic(state.applied_inventory_hash_file, _inventory_digest(self._load_inventory()))
+        if is_full_run or was_applied:
+            if clouds.is_cloud_provider(desired_inventory.settings):
+                outputs = clouds.read_outputs(state)
+                desired_inventory = clouds.with_cloud_outputs(desired_inventory, state, outputs)
+            digest = _inventory_digest(desired_inventory, files)
+            states.write_atomic(state.applied_inventory_hash_file, digest)
 
     def _remove_dead_machines(
         self, dead_names: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context
@@ -430,17 +428,20 @@ def _format_error(error: errors.KubeforgeError) -> str:
     return f"{error.message} ({error.hint})" if error.hint else error.message
 
 
-def _inventory_digest(inventory: model.Inventory) -> str:
-    """Hash the settings, add-on files, and each machine's name, groups, labels, taints and kubelet settings.
+def _inventory_digest(inventory: model.Inventory, files: str | None = None) -> str:
+    """Hash what `up` applies: the release, settings, machines, and `files` or else the current local files.
 
-    Addresses are left out, because they change with cloud machines.
+    Addresses in a cloud are left out, because they change with its machines.
     """
     machines = [
         (machine.name, machine.groups, sorted(machine.labels.items()), machine.taints, machine.kubelet)
         for machine in inventory.machines
     ]
-    files = sources.local_files_digest(inventory)
-    return hashlib.sha256(repr((inventory.settings, machines, files)).encode()).hexdigest()
+    is_cloud = clouds.is_cloud_provider(inventory.settings)
+    addresses = [] if is_cloud else [(machine.address, machine.second) for machine in inventory.machines]
+    files = files or local_files_fingerprint(inventory)
+    inputs = (release.release_name(), inventory.settings, machines, addresses, files)
+    return hashlib.sha256(repr(inputs).encode()).hexdigest()
 
 
 def _applied_inventory_digest(state: states.ClusterState) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,9 +13,10 @@ import msgspec
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.config import schema
+from kubeforge.config import cloud, schema
 from kubeforge.config.pod_network import NetworkSettings
-from kubeforge.inventory import load, members, model
+from kubeforge.inventory import clouds, load, members, model, pool_sizes
+from kubeforge.stages.bundle import release
 from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
 from kubeforge.workflows.watch import loop, observations, repair_policy
@@ -40,6 +42,7 @@ class World:
         monkeypatch.setattr(observations, "machines_now", lambda *_: self.broken)
         monkeypatch.setattr(observations, "answers", lambda *_: False)
         monkeypatch.setattr(pipeline, "run", self._up)
+        monkeypatch.setattr(loop.remote_state, "refresh_local_state", lambda *_: ())
 
     def watch(self, *, report: bool = False) -> loop.Watch:
         return loop.Watch(
@@ -73,8 +76,41 @@ class World:
         if self.failure:
             self.is_unavailable = self.away_after
             raise self.failure
+        if clouds.is_cloud_provider(inventory.settings):
+            clouds.write_outputs(context.state, cloud_outputs(inventory))
+        members.remove_members(context.state, members.read(context.state))
         members.record_members(context.state, inventory)
         return pipeline.Outcome(inventory=inventory)
+
+    def write_cloud_inventory(self, pool: str, count: int) -> None:
+        self.path.write_text(
+            "all: {vars: {kubeforge: {name: test, provider: aws, cloud: {region: eu-central-1, "
+            "control_plane: {count: 1, size: m6i.large}, "
+            f"pools: [{{name: {pool}, count: {count}, size: m6i.large}}]}}}}}}}}"
+        )
+
+    def count_runs(self, watch: loop.Watch) -> int:
+        """Returns the number of runs in the next few minutes."""
+        before = self.up_count
+        for _ in range(3):
+            watch.reconcile_once()
+            self.now += 60
+        return self.up_count - before
+
+
+def cloud_outputs(inventory: model.Inventory) -> cloud.CloudOutputs:
+    machines = tuple(
+        cloud.CloudMachine(
+            name=machine.name,
+            group=machine.groups[0],
+            address=f"192.0.2.{number}",
+            zone="eu-central-1a",
+            size="m6i.large",
+            pool=machine.labels.get(clouds.POOL_LABEL, ""),
+        )
+        for number, machine in enumerate(inventory.machines, start=1)
+    )
+    return cloud.CloudOutputs(machines=machines, api_host="api.example", ssh_user="admin")
 
 
 @pytest.fixture
@@ -192,6 +228,119 @@ def test_watch_does_not_apply_inventory_that_removes_most_machines(world: World)
     watch.reconcile_once()
     assert world.up_count == 1
     assert ["most machines were removed from the inventory" in line for line in world.messages[2:]] == [True]
+
+
+def test_repair_does_not_apply_inventory_that_removes_most_machines(world: World) -> None:
+    workers = host_group_yaml("workers", *(f"192.0.2.{20 + number}" for number in range(1, 5)))
+    control_plane = HOSTS.splitlines()[0]
+    write(world.path.parent, "", f"{control_plane}\n{workers}")
+    watch = world.watch()
+    watch.reconcile_once()
+    write(world.path.parent, "", control_plane)
+    watch._scaling = lambda *_: loop.Action(key="repair", text="cp1: NotReady; configuring again")
+    watch.reconcile_once()
+    assert world.up_count == 1
+    assert "most machines were removed from the inventory" in world.messages[-1]
+
+
+def test_change_that_is_saved_during_a_run_is_applied_afterwards(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def edit_and_run(*arguments: Any, **options: Any) -> pipeline.Outcome:
+        write(world.path.parent, "metrics_server: false", HOSTS)
+        return world._up(*arguments, **options)
+
+    monkeypatch.setattr(pipeline, "run", edit_and_run)
+    assert world.count_runs(world.watch()) == 2
+
+
+@pytest.mark.parametrize("has_failed_change", [True, False])
+def test_scaling_neither_cancels_nor_causes_a_full_run(world: World, has_failed_change: bool) -> None:
+    watch = world.watch()
+    watch.reconcile_once()
+    if has_failed_change:
+        write(world.path.parent, "metrics_server: false", HOSTS)
+        world.failure = errors.VerifyError("an add-on is not ready")
+        watch.reconcile_once()
+    actions = iter([loop.Action(key="pool", text="pods are pending", notes={})])
+    watch._scaling = lambda *_: next(actions, None)
+    world.failure = None
+    assert world.count_runs(watch) == 1 + has_failed_change
+
+
+def test_revert_of_a_failed_change_is_applied(world: World) -> None:
+    watch = world.watch()
+    watch.reconcile_once()
+    write(world.path.parent, "metrics_server: false", HOSTS)
+    world.failure = errors.VerifyError("only half of it was applied")
+    watch.reconcile_once()
+    write(world.path.parent, "", HOSTS)
+    world.failure = None
+    assert world.count_runs(watch) == 1
+
+
+def test_restarted_watch_runs_only_if_it_is_a_new_release(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert [world.count_runs(world.watch()) for _ in range(2)] == [1, 0]
+    monkeypatch.setattr(release, "release_name", lambda: "9.0.0+1a2b3c4d")
+    assert world.count_runs(world.watch()) == 1
+
+
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [("images: {archives: [app.tar]}", "app.tar"), ("scheduler: {plugins: [gpu]}", "gpu/plugin.py")],
+)
+def test_changed_local_file_is_applied(world: World, settings: str, name: str) -> None:
+    file, watch = world.path.parent / name, world.watch()
+    file.parent.mkdir(exist_ok=True)
+    write(world.path.parent, settings, HOSTS)
+    for content in ("first", "second"):
+        file.write_text(content)
+        assert world.count_runs(watch) == 1
+
+
+def test_new_address_of_the_only_control_plane_machine_is_applied(world: World) -> None:
+    watch = world.watch()
+    watch.reconcile_once()
+    write(world.path.parent, "", HOSTS.replace(".11", ".12"))
+    assert world.count_runs(watch) == 1
+
+
+def test_watch_does_not_make_most_machines_rejoin(world: World) -> None:
+    watch = world.watch()
+    for first, runs in ((20, 1), (120, 0)):
+        workers = host_group_yaml("workers", *(f"192.0.2.{first + number}" for number in range(4)))
+        write(world.path.parent, "", f"{HOSTS.splitlines()[0]}\n{workers}")
+        assert world.count_runs(watch) == runs
+
+
+def test_watch_replaces_a_cloud_pool_but_does_not_remove_most_of_it(world: World) -> None:
+    watch = world.watch()
+    for pool, count, runs in (("blue", 2, 1), ("blue", 10, 1), ("green", 10, 1), ("green", 1, 0)):
+        world.write_cloud_inventory(pool, count)
+        assert world.count_runs(watch) == runs, world.messages
+    assert "most machines were removed" in world.messages[-1]
+
+
+def test_interrupted_scale_down_of_most_machines_is_finished(world: World) -> None:
+    world.write_cloud_inventory("blue", 4)
+    world.watch().reconcile_once()
+    size = pool_sizes.PoolSize(asked=4, count=1, without=("blue-1", "blue-2", "blue-3"))
+    pool_sizes.write(states.ClusterState.for_inventory(world.path, "test"), {"blue": size})
+    assert world.count_runs(world.watch()) == 1
+
+
+@pytest.mark.parametrize("is_renamed", [True, False])
+def test_watch_creates_no_cluster_after_a_rename_or_down(world: World, is_renamed: bool) -> None:
+    watch = world.watch()
+    world.count_runs(watch)
+    if is_renamed:
+        world.path.write_text(world.path.read_text().replace("name: test", "name: tst"))
+    else:
+        shutil.rmtree(states.ClusterState.for_inventory(world.path, "test").root)
+    assert world.count_runs(watch) == 0
+    assert ["restart kubeforge watch" in line for line in world.messages[2:]] == [True]
 
 
 def test_reachable_not_ready_machine_is_reconfigured_only_once(

@@ -1,0 +1,25 @@
+"""Refuses an inventory that would remove most of the cluster, because nobody confirms what `watch` does."""
+
+from __future__ import annotations
+
+from kubeforge.inventory import members, model, pool_sizes
+from kubeforge.operations.membership import removal_plan
+from kubeforge.state import local as states
+
+
+def refusal(inventory: model.Inventory, state: states.ClusterState) -> str:
+    """Return a message if more than half of the machines would be removed, or else an empty string."""
+    current_members = members.read(state)
+    desired_names = {machine.name for machine in inventory.machines}
+    scaled_away = {name for size in pool_sizes.read(state).values() for name in size.without} - desired_names
+    removals = removal_plan.find_removals(inventory, current_members)
+    removed_names = {member.name for member in removals.all_members} - scaled_away
+    # A cloud pool replaces outdated machines under new names, so only a net loss counts.
+    cloud_names = current_members.keys() - desired_names - removed_names - scaled_away
+    net_loss = max(0, len(cloud_names) - len(desired_names - current_members.keys()))
+    if 2 * (len(removed_names) + net_loss) <= len(current_members):
+        return ""
+    return (
+        f"{', '.join(sorted(removed_names | cloud_names))}: most machines were removed from the inventory"
+        f"{' or have to rejoin' if removals.changed else ''}; if that is intended, run: kubeforge up"
+    )
