@@ -118,6 +118,11 @@ class ClusterState:
         return self.root / "watched"
 
     @property
+    def joining_machines_file(self) -> Path:
+        """The machines that `watch` has added since its last successful run."""
+        return self.root / "joining-machines"
+
+    @property
     def pki_dir(self) -> Path:
         return self.root / "pki"
 

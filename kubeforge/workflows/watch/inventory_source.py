@@ -57,6 +57,8 @@ def local_files_fingerprint(inventory: model.Inventory) -> str:
         path = inventory.path.parent / Path(name).expanduser()
         with contextlib.suppress(OSError):  # The run reports a missing file.
             for file in scheduler_plugins.source_files(path) if path.is_dir() else [path]:
+                if any(part.startswith(".") for part in file.relative_to(path).parts):
+                    continue  # such as the state directory, or a tool's cache
                 status = file.stat()  # Archives are too large to be read in every scan.
                 stamps.append((file.name, status.st_size, status.st_mtime_ns))
     return repr((sources.local_files_digest(inventory), stamps))

@@ -153,6 +153,11 @@ class Watch:
         if not has_members:
             return self._inventory_change_action(inventory, state)
         self._cluster_name = inventory.settings.name
+        # Every action applies the whole inventory, so a repair would remove those machines too.
+        refusal = removal_guard.refusal(inventory, state)
+        self._log_if_changed("departures", refusal)
+        if refusal:
+            return None
         nodes = None
         try:
             nodes = observations.ready(inventory.settings, state)
@@ -197,10 +202,6 @@ class Watch:
         if (not lines and applied_digest == _inventory_digest(inventory)) or not self._backoff_allows(
             "inventory"
         ):
-            return None
-        refusal = removal_guard.refusal(inventory, state)
-        self._log_if_changed("departures", refusal)
-        if refusal:
             return None
         reason = "the inventory has changed" if applied_digest else "watching starts with an up"
         return Action(key="inventory", text=f"{reason}: {'; '.join(lines) or 'settings'}")
@@ -346,8 +347,7 @@ class Watch:
         state, old_sizes = context.state, pool_sizes.read(context.state)
         try:
             desired_inventory = self._load_inventory()
-            # Every action applies the whole inventory, so a repair would remove those machines too.
-            if refusal := removal_guard.refusal(desired_inventory, state):
+            if refusal := removal_guard.refusal(desired_inventory, state):  # It may have changed again.
                 raise errors.ConfigError([refusal])
             files = local_files_fingerprint(desired_inventory)  # They can change during the run.
             old_digest = _applied_inventory_digest(state)
@@ -357,6 +357,7 @@ class Watch:
             if action.notes is not None:
                 pool_sizes.write(state, action.notes)
                 desired_inventory = self._load_inventory()
+            removal_guard.record_new_machines(desired_inventory, state)
             if action.dead:
                 self._remove_dead_machines(action.dead, desired_inventory, context)
             # A failing add-on must not make a machine change count as failed.
@@ -369,6 +370,8 @@ class Watch:
             if action.notes is not None:
                 self._roll_back_scaling(action, old_sizes, inventory, context)
             raise
+        self._cluster_name = inventory.settings.name
+        state.joining_machines_file.unlink(missing_ok=True)
         if is_full_run or was_applied:
             if clouds.is_cloud_provider(desired_inventory.settings):
                 outputs = clouds.read_outputs(state)

@@ -7,9 +7,22 @@ from kubeforge.operations.membership import removal_plan
 from kubeforge.state import local as states
 
 
+def _joining_names(state: states.ClusterState) -> set[str]:
+    path = state.joining_machines_file
+    return set(path.read_text().split()) if path.exists() else set()
+
+
+def record_new_machines(inventory: model.Inventory, state: states.ClusterState) -> None:
+    """Record the machines that a run adds, so that they do not count against its retry or revert."""
+    if current_members := members.read(state):
+        names = {machine.name for machine in inventory.machines} - current_members.keys()
+        states.write_atomic(state.joining_machines_file, "\n".join(sorted(names | _joining_names(state))))
+
+
 def refusal(inventory: model.Inventory, state: states.ClusterState) -> str:
     """Return a message if more than half of the machines would be removed, or else an empty string."""
-    current_members = members.read(state)
+    joining = _joining_names(state)
+    current_members = {name: member for name, member in members.read(state).items() if name not in joining}
     desired_names = {machine.name for machine in inventory.machines}
     scaled_away = {name for size in pool_sizes.read(state).values() for name in size.without} - desired_names
     removals = removal_plan.find_removals(inventory, current_members)

@@ -38,6 +38,7 @@ class World:
         self.broken: tuple[repair_policy.ObservedMachine, ...] = ()
         self.messages: list[str] = []
         self.up_count = 0
+        self.fails_late = False
         monkeypatch.setattr(observations, "ready", self._ready)
         monkeypatch.setattr(observations, "machines_now", lambda *_: self.broken)
         monkeypatch.setattr(observations, "answers", lambda *_: False)
@@ -73,6 +74,9 @@ class World:
         packages: bool,
     ) -> pipeline.Outcome:
         self.up_count += 1
+        if self.fails_late:
+            members.record_members(context.state, inventory)
+            raise errors.VerifyError("a node is not ready")
         if self.failure:
             self.is_unavailable = self.away_after
             raise self.failure
@@ -240,7 +244,7 @@ def test_repair_does_not_apply_inventory_that_removes_most_machines(world: World
     watch._scaling = lambda *_: loop.Action(key="repair", text="cp1: NotReady; configuring again")
     watch.reconcile_once()
     assert world.up_count == 1
-    assert "most machines were removed from the inventory" in world.messages[-1]
+    assert ["most machines were removed" in line for line in world.messages[2:]] == [True]
 
 
 def test_change_that_is_saved_during_a_run_is_applied_afterwards(
@@ -323,6 +327,22 @@ def test_watch_replaces_a_cloud_pool_but_does_not_remove_most_of_it(world: World
     assert "most machines were removed" in world.messages[-1]
 
 
+@pytest.mark.parametrize(("failed", "then"), [(("blue", 12), ("blue", 4)), (("green", 2), ("green", 2))])
+def test_machines_of_a_failed_run_do_not_block_its_revert_or_retry(
+    world: World, failed: tuple[str, int], then: tuple[str, int]
+) -> None:
+    for pool, fails in ((("blue", 4), False), (failed, True), (then, False)):
+        world.write_cloud_inventory(*pool)
+        world.fails_late = fails
+        world.watch().reconcile_once()
+    assert world.up_count == 3
+
+
+def test_state_in_a_plugin_directory_starts_no_run(world: World) -> None:
+    write(world.path.parent, "scheduler: {plugins: [.]}", HOSTS)
+    assert world.count_runs(world.watch()) == 1
+
+
 def test_interrupted_scale_down_of_most_machines_is_finished(world: World) -> None:
     world.write_cloud_inventory("blue", 4)
     world.watch().reconcile_once()
@@ -334,7 +354,7 @@ def test_interrupted_scale_down_of_most_machines_is_finished(world: World) -> No
 @pytest.mark.parametrize("is_renamed", [True, False])
 def test_watch_creates_no_cluster_after_a_rename_or_down(world: World, is_renamed: bool) -> None:
     watch = world.watch()
-    world.count_runs(watch)
+    watch.reconcile_once()
     if is_renamed:
         world.path.write_text(world.path.read_text().replace("name: test", "name: tst"))
     else:
