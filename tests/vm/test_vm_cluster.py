@@ -267,7 +267,8 @@ def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: VmCluster) -> N
     saver["spec"]["terminationGracePeriodSeconds"] = 60
     vm.start(saver, web_deployment("web", 1), service("web"))
     before = vm.boot_id()
-    vm.run_shell("systemctl reboot", expect=None)
+    # The shutdown ends this session. Repeated logins would take the CPU that containerd needs meanwhile.
+    vm.run_shell(f"systemctl reboot; sleep {SLOW}", expect=None)
     eventually(lambda: vm.boot_id() not in ("", before), seconds=SLOW, what="the reboot")
     assert vm.run_shell("cat /srv/last; rm /srv/last") == "saved"
     vm.wait_until_ready()
