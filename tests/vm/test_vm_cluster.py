@@ -20,7 +20,7 @@ from tests.vm import machine
 from tests.vm.machine import NODE, SLOW, VmCluster
 
 _KUBELET = {
-    "shutdown_grace_period": "90s",
+    "shutdown_grace_period": "300s",  # Under emulation, containerd can take over a minute to report an exit.
     "shutdown_grace_period_critical_pods": "15s",
     "eviction_hard": {"memory.available": "1500Mi", "nodefs.available": "10%"},
     "config": {"memorySwap": {"swapBehavior": "LimitedSwap"}, "evictionPressureTransitionPeriod": "10s"},
@@ -266,6 +266,7 @@ def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: VmCluster) -> N
     saver = _script_pod("saver", script, {"hostPath": {"path": "/srv"}})
     saver["spec"]["terminationGracePeriodSeconds"] = 60
     vm.start(saver, web_deployment("web", 1), service("web"))
+    vm.wait("deployment/web", condition="condition=Available", seconds=SLOW)
     before = vm.boot_id()
     # The shutdown ends this session. Repeated logins would take the CPU that containerd needs meanwhile.
     vm.run_shell(f"systemctl reboot; sleep {SLOW}", expect=None)
