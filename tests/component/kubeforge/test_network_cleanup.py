@@ -134,3 +134,18 @@ def test_only_the_routes_to_pods_are_removed(node: Namespace) -> None:
     )
     node.call(lambda: network_cleanup.remove_pod_routes(["10.244.0.0/16", "fd00:1::/56"]))
     assert routes() == before
+
+
+def test_tunnel_device_is_named_only_if_it_exists(node: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A kernel with modules would create it."""
+    words, output = [], network_cleanup._output
+    monkeypatch.setattr(network_cleanup, "_output", lambda *call: words.extend(call) or output(*call))
+    has_device = "tunl0" in node.exec("ip", "link")  # Every namespace has one once the module is loaded.
+    node.call(lambda: network_cleanup.remove_pod_routes(["10.244.0.0/16"]))
+    assert ("tunl0" in words) == has_device
+    if not has_device:
+        node.exec("ip", "link", "add", "tunl0", "type", "bridge")
+    for address in ("10.244.1.1/32", "192.0.2.1/32"):
+        node.exec("ip", "address", "add", address, "dev", "tunl0")
+    node.call(lambda: network_cleanup.remove_pod_routes(["10.244.0.0/16"]))
+    assert node.exec("ip", "-brief", "address", "show", "tunl0").split()[2:] == ["192.0.2.1/32"]

@@ -79,4 +79,6 @@ def remove_pod_routes(cidrs: Sequence[str]) -> None:
             if route.get("protocol") != "kernel" and _is_within(route["dst"], cidr):
                 selector = [*route.get("type", "").split(), route["dst"]]
                 _output("ip", family, "route", "delete", *selector, "proto", route.get("protocol", "boot"))
-        _output("ip", family, "address", "flush", "dev", "tunl0", "to", cidr)
+        # Asking for this device by name would make the kernel load its module, which creates it.
+        if re.search(r"^tunl0[@ ]", _output("ip", "-brief", "link"), re.MULTILINE):
+            _output("ip", family, "address", "flush", "dev", "tunl0", "to", cidr)
