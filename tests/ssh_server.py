@@ -88,9 +88,14 @@ class SshServer:
                 server=_SessionHandler(self._environment, self._login_shell), event=threading.Event()
             )
 
+    def stop_listening(self) -> None:
+        """Keeps the open connections, as a stopped sshd does."""
+        if self._socket.fileno() >= 0:
+            self._socket.shutdown(socket.SHUT_RDWR)
+            self._socket.close()
+            self._thread.join()
+
     def close(self) -> None:
-        self._socket.shutdown(socket.SHUT_RDWR)
-        self._socket.close()
-        self._thread.join()
+        self.stop_listening()
         for transport in self._transports:
             transport.close()

@@ -268,7 +268,7 @@ def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: VmCluster) -> N
     vm.start(saver, web_deployment("web", 1), service("web"))
     vm.wait("deployment/web", condition="condition=Available", seconds=SLOW)
     before = vm.boot_id()
-    # The shutdown ends this session. Repeated logins would take the CPU that containerd needs meanwhile.
+    # The shutdown closes this SSH connection. Polling would take CPU time from containerd.
     vm.run_shell(f"systemctl reboot; sleep {SLOW}", expect=None)
     eventually(lambda: vm.boot_id() not in ("", before), seconds=SLOW, what="the reboot")
     assert vm.run_shell("cat /srv/last; rm /srv/last") == "saved"

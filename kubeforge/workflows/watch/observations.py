@@ -16,6 +16,7 @@ from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.upgrade import draining as emptied
 from kubeforge.progress import SilentReporter
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import masters
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import external_cni
@@ -109,6 +110,7 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
     machine = provisioning.with_connections(inventory, state).find_machine(name)
     if machine is None:
         return False
+    masters.close_idle()  # An open connection keeps working after sshd has stopped.
     try:
         with ssh.connect(machine, state.known_hosts):
             return True
