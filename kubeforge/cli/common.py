@@ -19,8 +19,7 @@ from kubeforge import errors, progress
 from kubeforge.cli import inventories, live
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
-from kubeforge.config import network_plugins
-from kubeforge.inventory import clouds, harmful_flags, load, model
+from kubeforge.inventory import clouds, load, model, setting_warnings
 from kubeforge.state import local as states
 
 if TYPE_CHECKING:
@@ -52,17 +51,7 @@ def print_warnings(warnings: Iterable[str]) -> None:
 
 def warn_about_unused_variables(inventory: model.Inventory) -> None:
     """Warn about variables that the inventory sets and KubeForge does not read, and about risky settings."""
-    print_warnings(inventory.tolerated_values)
-    plugin_warnings = network_plugins.plugin_warnings(
-        inventory.settings, prefers_dns_pods=inventory.prefers_dns_pods
-    )
-    print_warnings((*harmful_flags.flag_warnings(inventory), *plugin_warnings))
-    lines = [f"{name}: {advice}" for name, advice in inventory.unread.items() if advice]
-    if unknown_variables := sorted(name for name, advice in inventory.unread.items() if not advice):
-        lines.append(", ".join(unknown_variables))
-    if lines:
-        title = "warning: the inventory sets variables that KubeForge does not read:"
-        stderr.print("\n  ".join([title, *lines]), markup=False, highlight=False, soft_wrap=True)
+    print_warnings(setting_warnings.inventory_warnings(inventory))
 
 
 def complete_machine(context: typer.Context, incomplete: str) -> list[str]:

@@ -18,7 +18,7 @@ import msgspec
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress
 from kubeforge.config.watch import WatchSettings
-from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
+from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes, setting_warnings
 from kubeforge.operations.membership import stage as membership
 from kubeforge.stages.bundle import release
 from kubeforge.stages.provision import stage as provisioning
@@ -107,6 +107,8 @@ class Watch:
         inventory = self._source.read(self._clock())
         if inventory is None:
             return
+        warnings = setting_warnings.inventory_warnings(inventory)
+        self._log_if_changed("warnings", "\n".join(f"warning: {warning}" for warning in warnings))
         state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
         try:
             if self._is_task_due("state", PULL_SECONDS):

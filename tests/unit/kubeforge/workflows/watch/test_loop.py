@@ -168,6 +168,34 @@ def test_watch_keeps_last_valid_inventory_when_new_one_is_invalid(world: World) 
     assert [line for line in world.messages if "colour" in line] == world.messages[2:]
 
 
+@pytest.mark.parametrize("report", [False, True])
+@pytest.mark.parametrize(
+    ("settings", "hosts", "expected"),
+    [
+        pytest.param(
+            "", HOSTS.replace(".21}", ".21, Ansible_User: ana}"), "ansible_user?", id="unread-variable"
+        ),
+        pytest.param(
+            "component_flags: {kube-apiserver: {enable-admission-plugins: AlwaysPullImages}}",
+            HOSTS,
+            "lacks NodeRestriction",
+            id="risky-flag",
+        ),
+    ],
+)
+def test_watch_logs_the_warnings_of_up_once_for_each_appearance(
+    world: World, settings: str, hosts: str, expected: str, report: bool
+) -> None:
+    watch = world.watch(report=report)
+    for _ in range(2):
+        write(world.path.parent, "", HOSTS)
+        world.count_runs(watch)
+        write(world.path.parent, settings, hosts)
+        world.count_runs(watch)
+    warnings = [message for message in world.messages if message.startswith("warning: ")]
+    assert len(warnings) == 2 and all(expected in warning for warning in warnings)
+
+
 def test_watch_waits_for_unavailable_api(world: World) -> None:
     watch = world.watch()
     watch.reconcile_once()
