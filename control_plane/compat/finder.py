@@ -71,6 +71,11 @@ class _TranslatingAlias(_MemberAlias):
         return keywords.accept_released_keywords(super().__get__(instance, owner), self._current_keywords)
 
 
+def _find_member(cls: type, name: str) -> Any:
+    """Return a member of a class or its bases as it is stored, so that an alias is not followed."""
+    return next(vars(base)[name] for base in cls.__mro__ if name in vars(base))
+
+
 def _connect_implementations(protocol: Any, current_names: dict[str, str]) -> None:
     """Lets a subclass of a protocol implement its members under their old names."""
 
@@ -78,7 +83,7 @@ def _connect_implementations(protocol: Any, current_names: dict[str, str]) -> No
         super(protocol, subclass).__init_subclass__(**options)
         for old, current in current_names.items():
             is_missing = getattr(subclass, current, None) is getattr(protocol, current, None)
-            if is_missing and old in vars(subclass):
+            if is_missing and not isinstance(_find_member(subclass, old), _MemberAlias):
                 setattr(subclass, current, _MemberAlias(old))
 
     protocol.__init_subclass__ = classmethod(connect)
@@ -125,7 +130,7 @@ class _OldNamesLoader(SourceFileLoader):
 
 
 def _wrap_method(cls: type, name: str, current_keywords: dict[str, str]) -> None:
-    method = next(vars(base)[name] for base in cls.__mro__ if name in vars(base))
+    method = _find_member(cls, name)
     if isinstance(method, _MemberAlias):
         setattr(cls, name, _TranslatingAlias(method._name, current_keywords))
     else:

@@ -73,8 +73,10 @@ def _adapt_argument(parameter: str, adapt: Callable[[Any], object], cls: Any) ->
 
 def _adapt_grpc_call_subclasses(base: Any) -> None:
     def connect_overrides(subclass: type) -> None:
+        overriding_classes = subclass.__mro__[: subclass.__mro__.index(base)]
         for current, released in _GRPC_CALL.items():
-            if released in vars(subclass) and getattr(subclass, current) is getattr(base, current):
+            is_overridden = any(released in vars(cls) for cls in overriding_classes)
+            if is_overridden and getattr(subclass, current) is getattr(base, current):
                 setattr(subclass, current, property(operator.attrgetter(released)))
 
     base.__init_subclass__ = classmethod(connect_overrides)

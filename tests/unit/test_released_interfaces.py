@@ -188,6 +188,31 @@ async def test_subclass_of_a_protocol_can_implement_the_released_names():
     assert await current.list_backup_names() == await current.names() == ["b.db"]
 
 
+async def test_subclass_of_a_protocol_can_inherit_the_released_names():
+    class Listing:
+        async def names(self):
+            return ["a.db"]
+
+    class ReleasedTarget(Listing, Target):
+        pass
+
+    assert await ReleasedTarget().list_backup_names() == ["a.db"]
+
+
+def test_grpc_call_subclass_can_inherit_a_released_method():
+    messages = []
+
+    class Recorder:
+        def message(self, data):
+            messages.append(data)
+
+    class ReleasedCall(Recorder, connection.Call):
+        pass
+
+    ReleasedCall().on_message(b"hi")
+    assert messages == [b"hi"]
+
+
 def test_subclass_that_overrides_a_released_protocol_member_again_is_called():
     class First(Rules):
         def renew(self):
