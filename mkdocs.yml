@@ -3,6 +3,7 @@
 site_name: KubeForge
 site_dir: build/site
 strict: true
+use_directory_urls: false  # Links to directories would not work when the site is opened from disk.
 hooks: [scripts/docs_site.py]
 theme:
   name: material

@@ -143,7 +143,9 @@ def test_the_manual_builds_into_a_site_whose_search_finds_standard_terms(tmp_pat
         "directory",
     )
     assert [term for term in terms if not re.search(rf"\b{term}\b", index)] == []
-    assert "HANDSHAKE_SECONDS" not in (tmp_path / "limits/index.html").read_text()
+    assert "HANDSHAKE_SECONDS" not in (tmp_path / "limits.html").read_text()
+    links = set(re.findall(r'href="([^":#]+)["#]', (tmp_path / "index.html").read_text()))
+    assert links and [link for link in links if not (tmp_path / link).is_file()] == [], "must open from disk"
 
 
 def test_every_kubeforge_metric_is_documented() -> None:
