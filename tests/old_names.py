@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.compat import finder, moved, renamed
+from control_plane.compat import finder, members, moved, renamed
 
 TESTS_OF_THE_LAYER = ("tests/unit/test_layout.py", "tests/unit/test_released_interfaces.py")
 _PACKAGES = ("control_plane", "kubeforge")
@@ -98,7 +98,7 @@ def _fail_on_old_members(request: pytest.FixtureRequest) -> Iterator[None]:
         return record
 
     with pytest.MonkeyPatch.context() as patch:
-        for cls in (finder._TranslatingAlias, finder._MemberAlias):
+        for cls in (members.TranslatingOldName, members.OldName, members.Alias):
             for name in vars(cls).keys() & {"__get__", "__set__"}:
                 patch.setattr(cls, name, recording(getattr(cls, name)))
         yield

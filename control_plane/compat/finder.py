@@ -13,7 +13,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 from typing import Any, Protocol
 
-from control_plane.compat import interfaces, keywords, moved, renamed
+from control_plane.compat import interfaces, keywords, members, moved, renamed
 
 # Keyed by the current path of the parent, which is what `from old_package import old_module` asks for.
 _MOVES: dict[str, str] = {}
@@ -43,39 +43,6 @@ class _AliasLoader(SourceFileLoader):
         return super().get_code(self.name)
 
 
-class _MemberAlias:
-    """Forwards the old name of a method or attribute to the current one."""
-
-    __slots__ = ("_name",)
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __get__(self, instance: object, owner: type) -> object:
-        return getattr(owner if instance is None else instance, self._name)
-
-    def __set__(self, instance: object, value: object) -> None:
-        setattr(instance, self._name, value)
-
-
-class _TranslatingAlias(_MemberAlias):
-    """The old name of a method whose parameters were renamed too."""
-
-    __slots__ = ("_current_keywords",)
-
-    def __init__(self, name: str, current_keywords: dict[str, str]) -> None:
-        super().__init__(name)
-        self._current_keywords = current_keywords
-
-    def __get__(self, instance: object, owner: type) -> object:
-        return keywords.accept_released_keywords(super().__get__(instance, owner), self._current_keywords)
-
-
-def _find_member(cls: type, name: str) -> Any:
-    """Return a member of a class or its bases as it is stored, so that an alias is not followed."""
-    return next(vars(base)[name] for base in cls.__mro__ if name in vars(base))
-
-
 def _connect_implementations(protocol: Any, current_names: dict[str, str]) -> None:
     """Lets a subclass of a protocol implement its members under their old names."""
 
@@ -83,8 +50,8 @@ def _connect_implementations(protocol: Any, current_names: dict[str, str]) -> No
         super(protocol, subclass).__init_subclass__(**options)
         for old, current in current_names.items():
             is_missing = getattr(subclass, current, None) is getattr(protocol, current, None)
-            if is_missing and not isinstance(_find_member(subclass, old), _MemberAlias):
-                setattr(subclass, current, _MemberAlias(old))
+            if is_missing and not isinstance(next(members.definitions(subclass, old)), members.OldName):
+                setattr(subclass, current, members.ReleasedOverride(old))
 
     protocol.__init_subclass__ = classmethod(connect)
 
@@ -100,7 +67,7 @@ class _OldNamesLoader(SourceFileLoader):
         for old, current in renamed.names(self.name).items():
             owner, _, member = old.rpartition(".")
             if owner:
-                setattr(namespace[owner], member, _MemberAlias(current))
+                setattr(namespace[owner], member, members.OldName(current))
                 if Protocol in namespace[owner].__bases__:
                     protocols.setdefault(namespace[owner], {})[member] = current
             else:
@@ -130,9 +97,9 @@ class _OldNamesLoader(SourceFileLoader):
 
 
 def _wrap_method(cls: type, name: str, current_keywords: dict[str, str]) -> None:
-    method = _find_member(cls, name)
-    if isinstance(method, _MemberAlias):
-        setattr(cls, name, _TranslatingAlias(method._name, current_keywords))
+    method = next(members.definitions(cls, name))
+    if isinstance(method, members.OldName):
+        setattr(cls, name, members.TranslatingOldName(method._name, current_keywords))
     else:
         setattr(cls, name, keywords.accept_released_keywords(method, current_keywords))
 

@@ -7,9 +7,10 @@ as it is, so its calls cost nothing extra.
 from __future__ import annotations
 
 import functools
-import operator
 from collections.abc import Callable
 from typing import Any
+
+from control_plane.compat import members
 
 _STORE = {"wait_until_fresh": "fresh", "is_registered": "registered"}
 _BACKEND = {"reclaim_space": "relieve", "pop_out_of_space_flag": "refused"}
@@ -77,7 +78,7 @@ def _adapt_grpc_call_subclasses(base: Any) -> None:
         for current, released in _GRPC_CALL.items():
             is_overridden = any(released in vars(cls) for cls in overriding_classes)
             if is_overridden and getattr(subclass, current) is getattr(base, current):
-                setattr(subclass, current, property(operator.attrgetter(released)))
+                setattr(subclass, current, members.ReleasedOverride(released))
 
     base.__init_subclass__ = classmethod(connect_overrides)
 

@@ -199,6 +199,28 @@ async def test_subclass_of_a_protocol_can_inherit_the_released_names():
     assert await ReleasedTarget().list_backup_names() == ["a.db"]
 
 
+@pytest.mark.parametrize("is_mixin", [False, True])
+def test_override_under_a_released_name_can_call_the_default_implementation(is_mixin):
+    class Renewal(object if is_mixin else Rules):
+        def renew(self):
+            return ["custom", super().renew()]
+
+    class Buffer(object if is_mixin else connection.Call):
+        @property
+        def full(self):
+            return ["custom", super().full]
+
+    class CustomRules(Renewal, Rules):
+        pass
+
+    class CustomCall(Buffer, connection.Call):
+        pass
+
+    rules, call = CustomRules(None, None, None), CustomCall()
+    assert rules.force_full_sync() == rules.renew() == ["custom", None]
+    assert call.is_buffer_full == call.full == ["custom", False]
+
+
 def test_grpc_call_subclass_can_inherit_a_released_method():
     messages = []
 
