@@ -15,6 +15,7 @@ from kubeforge import errors
 from kubeforge.cli import common, init_from, upstream_options
 from kubeforge.inventory import load, model
 from kubeforge.operations.rehearsal import report, runner
+from kubeforge.paths import expand_home
 from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
 from kubeforge.workflows.adoption import assessment, findings, inspection, record, rehearsal, steps
@@ -180,7 +181,7 @@ def _parse_host(host: str, key: Path | None) -> model.Machine:
         "ansible_host": name,
         "ansible_user": url.username,
         "ansible_port": port,
-        "ansible_ssh_private_key_file": key and str(key.expanduser().resolve()),
+        "ansible_ssh_private_key_file": key and str(expand_home(key).resolve()),
     }
     return model.Machine(
         name=name, address=name, groups=(), variables={k: v for k, v in variables.items() if v}

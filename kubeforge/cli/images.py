@@ -29,6 +29,7 @@ from kubeforge.operations.images import (
     references,
     save,
 )
+from kubeforge.paths import expand_home
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -135,7 +136,7 @@ def send(
     with contextlib.ExitStack() as stack:
         sources: list[push.Source] = []
         for image_arg in images:
-            path = Path(image_arg).expanduser()
+            path = expand_home(image_arg)
             if not path.exists():
                 _qualified_names([image_arg])
                 path = stack.enter_context(engines.export_image(image_arg))

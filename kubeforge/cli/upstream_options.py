@@ -12,6 +12,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.config import software, upstream
+from kubeforge.paths import expand_home
 
 PathOption = Annotated[
     Path | None,
@@ -35,7 +36,7 @@ def path_setting(directory: Path | None, inventory_file: Path) -> str:
     """
     if directory is None:
         return ""
-    directory = directory.expanduser()
+    directory = expand_home(directory)
     if not directory.is_dir():
         raise errors.UsageError(f"--upstream-path: {directory} is not a directory")
     if directory.is_absolute():

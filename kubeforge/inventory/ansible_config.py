@@ -15,6 +15,8 @@ from typing import Any
 
 import msgspec
 
+from kubeforge.paths import expand_home
+
 _SETTINGS = (
     ("ansible_user", "defaults", "remote_user", "ANSIBLE_REMOTE_USER"),
     ("ansible_port", "defaults", "remote_port", "ANSIBLE_REMOTE_PORT"),
@@ -66,7 +68,7 @@ class ConnectionDefaults(msgspec.Struct, frozen=True):
 def _find_file() -> Path | None:
     candidates = []
     if named := os.environ.get("ANSIBLE_CONFIG"):
-        path = Path(named).expanduser()
+        path = expand_home(named)
         candidates.append(path / "ansible.cfg" if path.is_dir() else path)
     if not Path().stat().st_mode & stat.S_IWOTH:  # Another user could choose the program that we run.
         candidates.append(Path("ansible.cfg"))

@@ -232,10 +232,11 @@ class Variables:
     """A host's Ansible variables. Templates and vaults are evaluated on access."""
 
     def __init__(
-        self, raw: dict[str, Any], loader: DataLoader, locations: source_locations.SourceLocations
+        self, raw: dict[Any, Any], loader: DataLoader, locations: source_locations.SourceLocations
     ) -> None:
-        self._raw_variables = raw
-        self._templar = Templar(loader=loader, variables=raw)
+        # YAML reads names such as 8080 and `on` as other types. Text keeps its tag with the location.
+        self._raw_variables = {key if isinstance(key, str) else str(key): value for key, value in raw.items()}
+        self._templar = Templar(loader=loader, variables=self._raw_variables)
         self._locations = locations
 
     def __iter__(self) -> Iterator[str]:

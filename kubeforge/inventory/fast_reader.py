@@ -18,6 +18,7 @@ import yaml
 
 from kubeforge import errors
 from kubeforge.inventory import kubespray, model, source_locations, text, yaml_reader
+from kubeforge.paths import expand_home
 
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HOST = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -178,12 +179,12 @@ def _configured() -> bool:
     """Return whether the user has Ansible settings or plugins that could affect the inventory."""
     if any(name.startswith("ANSIBLE_") and name != "ANSIBLE_VAULT_PASSWORD_FILE" for name in os.environ):
         return True
-    if any(Path(directory).expanduser().exists() for directory in _PLUGINS):
+    if any(expand_home(directory).exists() for directory in _PLUGINS):
         return True
     for name in ("ansible.cfg", "~/.ansible.cfg", "/etc/ansible/ansible.cfg"):
         config = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=(";",))
         try:
-            config.read(Path(name).expanduser(), encoding="utf-8")
+            config.read(expand_home(name), encoding="utf-8")
         except (configparser.Error, UnicodeDecodeError):
             return True
         if any(set(config[section]) - _HARMLESS_SETTINGS for section in config.sections()):

@@ -11,6 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from kubeforge.config import api_endpoint, dns, families, kubelets, providers, schema
+from kubeforge.paths import expand_home
 
 GROUPS = ("etcd", "control_plane", "workers", "load_balancer")
 CONTROL_PLANE_TAINT = {"key": "node-role.kubernetes.io/control-plane", "value": "", "effect": "NoSchedule"}
@@ -67,7 +68,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def ssh_key(self) -> Path | None:
         value = self.variables.get("ansible_ssh_private_key_file")
-        return Path(str(value)).expanduser() if value else None
+        return expand_home(str(value)) if value else None
 
 
 MigrationPhase = Literal["add", "move", "remove"]

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
 from typing import Any
 
 from control_plane.api import yamltext
 from kubeforge.inventory import model
+from kubeforge.paths import expand_home
 
 
 def read(inventory: model.Inventory) -> list[dict[str, Any]]:
@@ -19,7 +19,7 @@ def read(inventory: model.Inventory) -> list[dict[str, Any]]:
     documents: list[Any] = []
     for addon in inventory.settings.addons:
         for name in addon.chart.value_files if addon.name == inventory.settings.network.plugin else ():
-            path = inventory.path.parent / Path(name).expanduser()
+            path = inventory.path.parent / expand_home(name)
             with contextlib.suppress(OSError, ValueError):
                 documents += yamltext.load_all(path.read_bytes()) if path.is_file() else []
     return [document for document in documents if isinstance(document, dict)]

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge.inventory import connection, model
+from kubeforge.paths import expand_home
 
 _SYSTEM_DIRECTORY = Path("/etc/ssh")
 _QUERY_SECONDS = 30.0
@@ -86,7 +87,7 @@ def configured_user(machine: model.Machine) -> str:
     # This is also ssh's default, whereas ours is root. So ask again with root as the default.
     for argument, following in zip(command, [*command[1:], ""], strict=True):
         if argument.startswith("-F"):
-            file = Path(argument[2:] or following).expanduser().absolute()
+            file = expand_home(argument[2:] or following).absolute()
     with tempfile.NamedTemporaryFile("w", prefix="kubeforge-") as wrapper:
         wrapper.write(f'Include "{file}"\nUser root\n')
         wrapper.flush()

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kubeforge import errors
+from kubeforge.paths import expand_home
 
 if TYPE_CHECKING:
     from ansible.parsing import vault
@@ -35,7 +35,7 @@ def read_passphrase(environment: Mapping[str, str] = os.environ) -> str:
     if not name:
         return ""
     try:
-        text = Path(name).expanduser().read_text().strip()
+        text = expand_home(name).read_text().strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", None) or "it is not a text file"
         raise errors.StateError(

@@ -19,6 +19,7 @@ from kubeforge import errors
 from kubeforge.config import backups
 from kubeforge.inventory import connection, model
 from kubeforge.operations.backup import restore_preparation
+from kubeforge.paths import expand_home
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
 from kubeforge.stages.provision import stage as provisioning
@@ -31,7 +32,7 @@ TIMEOUT = 60.0
 def local_directory(inventory: model.Inventory) -> Path | None:
     """Return the backup directory on the admin host, or None if `backup.target` is elsewhere."""
     configured_directory = inventory.settings.backup.admin_host_directory
-    return inventory.path.parent / Path(configured_directory).expanduser() if configured_directory else None
+    return inventory.path.parent / expand_home(configured_directory) if configured_directory else None
 
 
 def missing_backups(

@@ -9,6 +9,7 @@ from pathlib import Path
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.images import archives, nodes, push
+from kubeforge.paths import expand_home
 from kubeforge.state import local as states
 
 
@@ -18,7 +19,7 @@ def archive_paths(inventory: model.Inventory) -> tuple[Path, ...]:
     Raises: errors.ConfigError if one is missing.
     """
     resolved_paths = [
-        inventory.path.parent / Path(archive).expanduser() for archive in inventory.settings.images.archives
+        inventory.path.parent / expand_home(archive) for archive in inventory.settings.images.archives
     ]
     if missing_paths := [path for path in resolved_paths if not path.is_file()]:
         raise errors.ConfigError(

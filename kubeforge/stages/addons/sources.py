@@ -17,6 +17,7 @@ from kubeforge.dev.check import documents
 from kubeforge.dev.check import sources as files
 from kubeforge.dev.check.model import Finding
 from kubeforge.inventory import model
+from kubeforge.paths import expand_home
 from kubeforge.stages.addons import cni_manifests, downloads, objects
 
 _MAX_FILE_BYTES = 64 * 2**20
@@ -178,7 +179,7 @@ def _untrackable_object_errors(manifests: list[documents.Manifest]) -> Iterator[
 
 
 def _resolve_path(inventory_dir: Path, text: str) -> Path:
-    return Path(os.path.normpath(inventory_dir / Path(text).expanduser()))
+    return Path(os.path.normpath(inventory_dir / expand_home(text)))
 
 
 def _load_chart(addon: addons.AddonSettings, inventory_dir: Path, messages: list[str]) -> Addon:

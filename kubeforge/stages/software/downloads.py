@@ -16,6 +16,7 @@ from typing import BinaryIO, cast
 from control_plane.lib.tls import trust as tls_trust
 from kubeforge import errors
 from kubeforge.config import software
+from kubeforge.paths import expand_home
 from kubeforge.stages.bundle import cache
 
 Progress = Callable[[str], None]
@@ -29,7 +30,7 @@ def candidate_locations(release: software.Release, mirror: str, home: Path) -> t
     """Return where to look. A mirror has the file under its original host and path, or at the top."""
     if not mirror:
         return (release.url,)
-    base_location = mirror.rstrip("/") if "://" in mirror else str(home / Path(mirror).expanduser())
+    base_location = mirror.rstrip("/") if "://" in mirror else str(home / expand_home(mirror))
     return (
         f"{base_location}/{release.url.partition('://')[2]}",
         f"{base_location}/{release.url.rpartition('/')[2]}",

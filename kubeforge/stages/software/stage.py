@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import platform
 from collections.abc import Mapping
-from pathlib import Path
 
 import msgspec
 
@@ -13,6 +12,7 @@ from kubeforge import errors
 from kubeforge.config import software, upstream
 from kubeforge.inventory import clouds, model
 from kubeforge.inventory import upstream as selection
+from kubeforge.paths import expand_home
 from kubeforge.stages.bundle import cache
 from kubeforge.stages.software import downloads, packages
 from kubeforge.state import local as states
@@ -58,7 +58,7 @@ def fetch_package(
         return packages.build_package(
             name, release, file, software.expected_checksum(settings.software, release), store
         )
-    directory = inventory_dir / Path(settings.upstream.path).expanduser()
+    directory = inventory_dir / expand_home(settings.upstream.path)
     file = (directory / arch if (directory / arch).is_dir() else directory) / name
     try:
         checksum = cache.file_digest(file)

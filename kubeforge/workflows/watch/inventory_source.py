@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from pathlib import Path
 
 from kubeforge import errors
 from kubeforge.inventory import model
+from kubeforge.paths import expand_home
 from kubeforge.stages.addons import sources
 from kubeforge.stages.bundle import scheduler_plugins
 from kubeforge.workflows.watch import git_checkout
@@ -54,7 +54,7 @@ def local_files_fingerprint(inventory: model.Inventory) -> str:
     """Return a text that changes with the add-ons' files, the image archives and the scheduler plugins."""
     stamps = []
     for name in (*inventory.settings.images.archives, *inventory.settings.scheduler.plugins):
-        path = inventory.path.parent / Path(name).expanduser()
+        path = inventory.path.parent / expand_home(name)
         with contextlib.suppress(OSError):  # The run reports a missing file.
             for file in scheduler_plugins.source_files(path) if path.is_dir() else [path]:
                 if any(part.startswith(".") for part in file.relative_to(path).parts):

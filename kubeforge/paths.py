@@ -1,0 +1,11 @@
+"""Interprets the paths that users write."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def expand_home(path: str | Path) -> Path:
+    """Expand a leading `~` or `~user`. As in a shell, the path stays as it is if there is no such user."""
+    return Path(os.path.expanduser(path))
