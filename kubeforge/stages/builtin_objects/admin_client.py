@@ -14,13 +14,13 @@ from kubeforge.waiting import ProgressTimeout
 FIELD_MANAGER = "kubeforge"
 
 
-def client(state: states.ClusterState) -> rest.Client:
+def client(state: states.ClusterState, client_class: type[rest.Client] = rest.Client) -> rest.Client:
     """Return a client of group system:masters.
 
     Raises: errors.StateError.
     """
     try:
-        return rest.Client(
+        return client_class(
             config.load_kubeconfig(str(state.super_admin_kubeconfig)), user_agent=FIELD_MANAGER
         )
     except config.ConfigError as error:
@@ -38,7 +38,8 @@ def failure_reason(error: Exception) -> str:
     if isinstance(cause, TimeoutError):
         return "timed out"
     root_cause = getattr(cause, "os_error", None) or cause
-    return str(getattr(root_cause, "strerror", None) or root_cause or error)
+    # A connection that is reset during the TLS handshake gives an error without any text.
+    return str(getattr(root_cause, "strerror", None) or root_cause or error) or "the connection was closed"
 
 
 async def wait_for_api_ready(api: rest.Client, seconds: float) -> None:

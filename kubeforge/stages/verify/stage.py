@@ -24,7 +24,7 @@ from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.verify import csi_driver, external_cni, machine_paths
+from kubeforge.stages.verify import csi_driver, external_cni, machine_paths, retrying_client
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -95,7 +95,7 @@ def run(
     except rest.Unavailable as error:
         raise errors.VerifyError(
             f"the API at {inventory.api_url} became unavailable: {admin_client.failure_reason(error)}",
-            hint="see: kubeforge logs -u kube-apiserver",
+            hint="if it was only overloaded, run the command again; see: kubeforge logs -u kube-apiserver",
         ) from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(
@@ -106,7 +106,7 @@ def run(
 async def _verify_cluster(
     inventory: model.Inventory, state: states.ClusterState, progress: Progress
 ) -> Result:
-    async with admin_client.client(state) as api:
+    async with admin_client.client(state, retrying_client.RetryingClient) as api:
         nodes = await _wait_for_ready_nodes(api, inventory, progress)
         if "kubelet-access" not in inventory.settings.upgrade.skip_checks:
             await _wait_for_reachable_kubelets(api, nodes)

@@ -1,0 +1,28 @@
+"""An API client for checks that poll, so that one failed request does not fail a whole installation.
+
+On a small machine, starting the test pods can starve the API server for longer than a request's timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from control_plane.client import rest
+from kubeforge import waiting
+
+OUTAGE_SECONDS = 120.0
+
+
+class RetryingClient(rest.Client):
+    """Repeats reads while the API is unavailable. A failed write may have happened, so it is not repeated."""
+
+    async def raw(self, method: str, path: str, **options: Any) -> bytes:
+        timeout = waiting.ProgressTimeout(OUTAGE_SECONDS)
+        while True:
+            try:
+                return await super().raw(method, path, **options)
+            except rest.Unavailable:
+                if method != "GET" or timeout.is_expired:
+                    raise
+            await asyncio.sleep(timeout.poll_interval)
