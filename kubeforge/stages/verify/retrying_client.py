@@ -8,21 +8,24 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from control_plane.api import errors as api_errors
 from control_plane.client import rest
 from kubeforge import waiting
 
 OUTAGE_SECONDS = 120.0
+_OVERLOAD_REASONS = ("ServerTimeout", "Timeout", "TooManyRequests")
 
 
 class RetryingClient(rest.Client):
-    """Repeats reads while the API is unavailable. A failed write may have happened, so it is not repeated."""
+    """Repeats reads while the API is unavailable or overloaded, but no writes, which may have happened."""
 
     async def raw(self, method: str, path: str, **options: Any) -> bytes:
         timeout = waiting.ProgressTimeout(OUTAGE_SECONDS)
         while True:
             try:
                 return await super().raw(method, path, **options)
-            except rest.Unavailable:
-                if method != "GET" or timeout.is_expired:
+            except (rest.Unavailable, api_errors.StatusError) as error:
+                is_temporary = isinstance(error, rest.Unavailable) or error.reason in _OVERLOAD_REASONS
+                if method != "GET" or not is_temporary or timeout.is_expired:
                     raise
             await asyncio.sleep(timeout.poll_interval)

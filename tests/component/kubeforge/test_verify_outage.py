@@ -9,6 +9,9 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
+from control_plane.api.errors import StatusError
+from control_plane.client import rest
+from control_plane.client.config import ClientConfig
 from kubeforge import errors
 from kubeforge.inventory import load
 from kubeforge.stages.verify import retrying_client
@@ -66,3 +69,30 @@ def test_verify_reports_an_api_that_stays_unavailable(operator, inventory, monke
     monkeypatch.setattr(retrying_client, "OUTAGE_SECONDS", 0.5)
     with pytest.raises(errors.VerifyError, match=r"became unavailable: \w"):
         asyncio.run(verify_through_relay(operator.state, inventory, failures=1000))
+
+
+@pytest.mark.parametrize(
+    ("method", "error", "attempts"),
+    [
+        pytest.param("GET", StatusError(500, "ServerTimeout", "please try again"), 2, id="server-timeout"),
+        pytest.param("GET", StatusError(504, "Timeout", "timed out"), 2, id="gateway-timeout"),
+        pytest.param("GET", StatusError(429, "TooManyRequests", "busy"), 2, id="throttled"),
+        pytest.param("GET", StatusError(500, "InternalError", "no route to the kubelet"), 1, id="broken"),
+        pytest.param("POST", StatusError(500, "ServerTimeout", "please try again"), 1, id="write"),
+    ],
+)
+async def test_only_reads_that_an_overloaded_server_rejects_are_repeated(
+    monkeypatch, method, error, attempts
+):
+    requests = []
+
+    async def fail_once(_, *request):
+        requests.append(request)
+        if len(requests) == 1:
+            raise error
+        return b"{}"
+
+    monkeypatch.setattr(rest.Client, "raw", fail_once)
+    with contextlib.suppress(StatusError):
+        await retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1")).raw(method, "/api")
+    assert len(requests) == attempts
