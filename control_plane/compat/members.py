@@ -40,13 +40,14 @@ class OldName(Alias):
     __slots__ = ()
 
     def __get__(self, instance: object, owner: type) -> object:
-        members = definitions(owner, self._name)
-        if not isinstance(next(members, None), ReleasedOverride):
+        members = list(definitions(owner, self._name))
+        overrides = [index for index, member in enumerate(members) if isinstance(member, ReleasedOverride)]
+        if not overrides:
             return super().__get__(instance, owner)
-        # The override has called `super()`, and the current name would lead back to it.
-        for member in members:
-            if not isinstance(member, ReleasedOverride):
-                return member.__get__(instance, owner) if hasattr(member, "__get__") else member
+        # An override has called `super()`, and the current name would lead back to it.
+        if inherited := members[overrides[-1] + 1 :]:
+            member = inherited[0]
+            return member.__get__(instance, owner) if hasattr(member, "__get__") else member
         raise AttributeError(f"the bases of {owner.__name__} do not implement {self._name}")
 
 

@@ -220,6 +220,12 @@ def test_override_under_a_released_name_can_call_the_default_implementation(is_m
     assert rules.force_full_sync() == rules.renew() == ["custom", None]
     assert call.is_buffer_full == call.full == ["custom", False]
 
+    class NewerRules(CustomRules):
+        def force_full_sync(self):
+            return ["newer", *super().force_full_sync()]
+
+    assert NewerRules(None, None, None).force_full_sync() == ["newer", "custom", None]
+
 
 def test_grpc_call_subclass_can_inherit_a_released_method():
     messages = []
