@@ -11,10 +11,11 @@ from collections.abc import Callable, Collection
 from control_plane.api import resources
 from control_plane.api.meta import Object, is_deleting, labels_of, name_of
 from control_plane.client import rest
-from kubeforge import errors, waiting
+from kubeforge import errors
 from kubeforge.config.providers import interface
 from kubeforge.inventory import hybrid, model
 from kubeforge.stages.builtin_objects import csi
+from kubeforge.stages.verify import retrying_client
 
 CHECK = "the CSI driver is ready"
 DEADLINE = 300.0
@@ -37,7 +38,7 @@ async def wait_until_ready(
     if driver is None:
         return ()
     nodes = {machine.name for machine in inventory.cluster if not hybrid.is_outside_cloud(machine)}
-    limit = waiting.ProgressTimeout(DEADLINE, POLL)
+    limit = retrying_client.progress_timeout(api, DEADLINE, POLL)
     while problems := await _find_problems(api, driver, nodes, explain):
         limit.observe_state(len(problems))
         if limit.is_expired:

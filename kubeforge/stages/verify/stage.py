@@ -18,7 +18,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources as api_resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import errors, resources, waiting
+from kubeforge import errors, resources
 from kubeforge.config import families
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import admin_client, manifests
@@ -159,7 +159,7 @@ async def _wait_for_ready_nodes(
     start_time = time.monotonic()
     expected_nodes = {machine.name for machine in inventory.cluster}
     reported_nodes: set[str] = set()
-    timeout = waiting.ProgressTimeout(NODES_DEADLINE, POLL)
+    timeout = retrying_client.progress_timeout(api, NODES_DEADLINE, POLL)
     while True:
         nodes = [node for node in await list_nodes(api) if node.name in expected_nodes]
         for node in nodes:
@@ -213,7 +213,7 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
 
     Raises: errors.VerifyError.
     """
-    limit = waiting.ProgressTimeout(PODS_DEADLINE, POLL)
+    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
     for node in nodes:
         limit.observe_state(node.name)
         while True:
@@ -222,11 +222,18 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
                 break
             except api_errors.StatusError as error:
                 if limit.is_expired:
-                    raise errors.VerifyError(
-                        f"the API server cannot reach the kubelet of {node.name}: {error.message}",
-                        hint=f"see: kubeforge logs -u kubelet -m {node.name}",
-                    ) from error
+                    raise _unreachable_kubelet(node.name, error.message) from error
+            except rest.Unavailable as error:
+                await api.raw("GET", "/version")  # This raises if the API server itself is unavailable.
+                raise _unreachable_kubelet(node.name, admin_client.failure_reason(error)) from error
             await asyncio.sleep(limit.poll_interval)
+
+
+def _unreachable_kubelet(name: str, reason: str) -> errors.VerifyError:
+    return errors.VerifyError(
+        f"the API server cannot reach the kubelet of {name}: {reason}",
+        hint=f"see: kubeforge logs -u kubelet -m {name}",
+    )
 
 
 def probe_nodes(inventory: model.Inventory) -> tuple[str, str, str]:
@@ -288,7 +295,7 @@ async def _wait_for_service_account(api: rest.Client) -> None:
 
     Raises: errors.VerifyError.
     """
-    limit = waiting.ProgressTimeout(PODS_DEADLINE, POLL)
+    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
     while True:
         try:
             await api.get(api_resources.SERVICE_ACCOUNTS, "default", NAMESPACE)
@@ -309,7 +316,7 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
 
     Raises: errors.VerifyError.
     """
-    limit = waiting.ProgressTimeout(PODS_DEADLINE, POLL)
+    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
     while True:
         pods = {pod["metadata"]["name"]: pod for pod in (await api.list(api_resources.PODS, NAMESPACE)).items}
         for pod in pods.values():
@@ -445,7 +452,7 @@ def _parse_passed_checks(output: str) -> tuple[str, ...]:
 
 async def _delete_namespace(api: rest.Client, *, wait: bool = True) -> None:
     """Remove the namespace; with `wait`, until it is gone."""
-    limit = waiting.ProgressTimeout(PODS_DEADLINE, POLL)
+    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
     try:
         await api.delete(api_resources.NAMESPACES, NAMESPACE)
         while wait:

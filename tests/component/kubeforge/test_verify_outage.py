@@ -96,3 +96,33 @@ async def test_only_reads_that_an_overloaded_server_rejects_are_repeated(
     with contextlib.suppress(StatusError):
         await retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1")).raw(method, "/api")
     assert len(requests) == attempts
+
+
+async def test_outage_does_not_count_as_time_without_progress(monkeypatch):
+    """The controller manager cannot create the service account while the API is away."""
+    responses = [rest.Unavailable("timed out")] * 5 + [StatusError(404, "NotFound", "not yet")]
+
+    async def respond(*_, **__):
+        if responses:
+            raise responses.pop(0)
+        return b"{}"
+
+    monkeypatch.setattr(rest.Client, "raw", respond)
+    monkeypatch.setattr(verify, "PODS_DEADLINE", 1.0)
+    await verify._wait_for_service_account(
+        retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1"))
+    )
+    assert responses == []
+
+
+async def test_kubelet_that_never_responds_is_named(monkeypatch):
+    async def respond(_, method, path, **__):
+        if "/proxy/" in path:
+            raise rest.Unavailable(f"{method} {path}") from TimeoutError()
+        return b"{}"
+
+    monkeypatch.setattr(rest.Client, "raw", respond)
+    monkeypatch.setattr(retrying_client, "OUTAGE_SECONDS", 0.0)
+    api = retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1"))
+    with pytest.raises(errors.VerifyError, match="cannot reach the kubelet of w1: timed out"):
+        await verify._wait_for_reachable_kubelets(api, (verify.node_info({"metadata": {"name": "w1"}}),))
