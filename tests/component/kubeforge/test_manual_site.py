@@ -53,8 +53,8 @@ def url(site: Path) -> Iterator[str]:
 @pytest.fixture(scope="module")
 def browser(url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     with contextlib.closing(Browser(tmp_path_factory.mktemp("profile"), dark=True)) as browser:
-        browser.open(url + "develop/")
-        browser.wait("location.pathname == '/develop/' && document.readyState == 'complete'")
+        browser.open(url + "develop.html")
+        browser.wait("location.pathname == '/develop.html' && document.readyState == 'complete'")
         yield browser
 
 
@@ -83,7 +83,7 @@ def test_every_table_fits_the_page(browser: Browser, site: Path, url: str, width
     browser.send_command(
         "Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False
     )
-    pages = sorted(url + file.relative_to(site).as_posix() for file in site.rglob("index.html"))
+    pages = sorted(url + file.relative_to(site).as_posix() for file in site.rglob("*.html"))
     tables = [table for page in pages for table in browser.run(f"({_MEASURE_TABLES})({json.dumps(page)})")]
     assert len(tables) > 100
     assert [table for table in tables if table["overflow"] > 1] == []
