@@ -99,7 +99,7 @@ async def test_only_reads_that_an_overloaded_server_rejects_are_repeated(
 
 
 async def test_outage_does_not_count_as_time_without_progress(monkeypatch):
-    """The controller manager cannot create the service account while the API is away."""
+    """The controller manager cannot create the service account while the API is unavailable."""
     responses = [rest.Unavailable("timed out")] * 5 + [StatusError(404, "NotFound", "not yet")]
 
     async def respond(*_, **__):
