@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Protocol, TextIO
 
+from kubeforge import terminal
+
 CHANGED_PREFIX = "changed: "
 """The start of a step that reports a change on a machine."""
 _QUIET_SECONDS = 10.0
@@ -73,7 +75,7 @@ class PlainReporter:
 
     def _write_line(self, text: str) -> None:
         self._last_printed_at = self._clock() - self._started_at
-        self._stream.write(f"[{self._last_printed_at:6.1f}s] {text}\n")
+        self._stream.write(f"[{self._last_printed_at:6.1f}s] {terminal.escape(text)}\n")
         self._stream.flush()
 
     def stage_started(self, name: str) -> None:
@@ -94,7 +96,7 @@ class PlainReporter:
         if is_routine and self._clock() - self._started_at - self._last_printed_at < _QUIET_SECONDS:
             return
         self._last_steps[machine] = text
-        self._write_line(f"{self._stage}: {f'{machine}: ' if machine else ''}{text}")
+        self._write_line(f"{self._stage}: {f'{machine}: ' if machine else ''}{terminal.escape_line(text)}")
 
     def note(self, text: str) -> None:
         self._write_line(text)

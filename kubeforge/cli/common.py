@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NoReturn
 import typer
 
 from kubeforge import errors, progress
-from kubeforge.cli import inventories, live
+from kubeforge.cli import inventories, live, output
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
 from kubeforge.inventory import clouds, load, model, setting_warnings
@@ -132,7 +132,7 @@ def offer_pulumi_install(inventory: model.Inventory) -> None:
         if not sys.stdin.isatty():
             raise
         console.print(f"{error}.", soft_wrap=True)
-        if not typer.confirm(f"Install Pulumi {error.version} into ~/.pulumi with its official installer?"):
+        if not output.confirm(f"Install Pulumi {error.version} into ~/.pulumi with its official installer?"):
             raise
         automation.install_engine()
 
@@ -154,7 +154,7 @@ def confirm(risks: errors.UnconfirmedChange) -> None:
     if not sys.stdin.isatty():
         raise risks
     print_lines(risks.problems)
-    if not typer.confirm("Continue?"):
+    if not output.confirm("Continue?"):
         exit_declined("nothing was changed")
 
 

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common, signals
+from kubeforge.cli import common, output, signals
 from kubeforge.inventory import model
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import cluster, server
@@ -57,10 +57,10 @@ async def _serve_dashboard(
         raise errors.ConfigError(
             [f"cannot listen on local port {port}: {error.strerror}"], hint="omit --port to pick a free one"
         ) from error
-    print(
+    output.echo(
         f"{inventory.settings.name}: {url}\nAnybody on this computer who has this URL can view the cluster."
     )
-    print("Press Ctrl-C to stop.", flush=True)
+    output.echo("Press Ctrl-C to stop.")
     if browser:
         await asyncio.to_thread(webbrowser.open, url)
     try:

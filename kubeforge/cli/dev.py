@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
+from kubeforge.cli import output as printing
 from kubeforge.cli.error_reporting import console, stderr
 from kubeforge.dev import background, launch
 from kubeforge.dev.check import model
@@ -194,14 +195,14 @@ def _check_manifests(paths: list[Path], report_format: model.Format) -> int:
     if misplaced_option:
         raise typer.BadParameter(f"{misplaced_option} must come before --check")
     report = run.check(paths)
-    typer.echo(reports.write(report, report_format), nl=False)
+    printing.echo(reports.write(report, report_format), nl=False)
     return run.FINDINGS_EXIT_CODE if report.error_count else 0
 
 
 def _print_test_assets_path() -> int:
     from kubeforge.testing import assets
 
-    typer.echo(assets.create_envtest_assets())
+    printing.echo(assets.create_envtest_assets())
     return 0
 
 

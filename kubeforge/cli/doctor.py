@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from rich import table
+from rich import table, text
 
 from kubeforge import errors
 from kubeforge.cli import common, output
@@ -126,7 +126,7 @@ def _print_facts_table(cluster_inventory: model.Inventory, facts_by_machine: dic
             f"{machine_facts.memory / checks.GIB:.1f} GiB",
             f"{machine_facts.disk / checks.GIB:.1f} GiB",
             machine_facts.python_version,
-            "[green]yes[/]",
+            text.Text("yes", "green"),
         )
     common.console.print(output_table, soft_wrap=True)
     common.console.print(_success_summary(cluster_inventory))

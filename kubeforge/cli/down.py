@@ -10,7 +10,7 @@ import typer
 
 from control_plane.lib.datastore_files import archive
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.config import node_storage
 from kubeforge.inventory import clouds, hybrid, model
 from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
@@ -81,7 +81,7 @@ def down(
             f"The backup {path} will be deleted." for path in sorted(state.backups_dir.glob("*"))
         )
         prompt = f"Remove {', '.join(targets)} and the keys of cluster {settings.name}?"
-        if not typer.confirm(f"{prompt} All its data will be lost{volumes}."):
+        if not output.confirm(f"{prompt} All its data will be lost{volumes}."):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
         view = common.create_reporter()

@@ -9,9 +9,9 @@ import traceback
 from pathlib import Path
 
 import typer
-from rich import console as consoles
 
 from kubeforge import errors
+from kubeforge.cli import output
 from kubeforge.stages.bundle import cache
 
 try:
@@ -21,9 +21,9 @@ except ImportError:  # older Typer releases, which a project under test may requ
 
 INTERRUPTED = 130
 
-# Tables are not truncated in a pipe or file. Emoji codes are off because IPv6 addresses can contain `:b:`.
-console = consoles.Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else 240)
-stderr = consoles.Console(stderr=True, highlight=False, emoji=False)
+# Tables are not truncated in a pipe or file.
+console = output.Console(width=None if sys.stdout.isatty() else 240)
+stderr = output.Console(stderr=True)
 
 
 def run(app: typer.Typer, arguments: list[str]) -> int:

@@ -9,6 +9,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common
+from kubeforge.cli import output as printing
 from kubeforge.inventory import clouds
 
 
@@ -27,7 +28,7 @@ def graph(
     outputs = clouds.read_outputs(state)
     svg = topology.draw_topology_svg(cluster_inventory, outputs.machines if outputs else ())
     if output is None:
-        typer.echo(svg, nl=False)
+        printing.echo(svg, nl=False)
         return
     try:
         output.write_text(svg)

@@ -100,9 +100,9 @@ def show_required(inventory: common.InventoryOption = None, form: output.Option 
         output.print_json({"images": images, "notes": notes, "problems": list(requirements.problems)})
     else:
         for image in requirements.uses_by_image:
-            typer.echo(image)
+            output.echo(image)
         for note in notes or ([] if requirements.uses else ["this inventory needs no image from a registry"]):
-            typer.echo(f"note: {note}", err=True)
+            output.echo(f"note: {note}", err=True)
     if requirements.problems:
         raise errors.ConfigError(
             requirements.problems, hint="the list lacks these charts' images; correct their names or values"

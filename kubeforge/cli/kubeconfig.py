@@ -10,7 +10,7 @@ import typer
 from rich import table
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
 from kubeforge.operations import users
@@ -68,14 +68,14 @@ def kubeconfig(
     common.require_state(cluster_inventory, state)
     if user:
         issue = users.issue_certificate_kubeconfig if certificate else users.issue_kubeconfig
-        typer.echo(asyncio.run(issue(cluster_inventory, state, user, groups, expires)), nl=False)
+        output.echo(asyncio.run(issue(cluster_inventory, state, user, groups, expires)), nl=False)
         common.stderr.print(f"It expires at {_format_local_time(expires)}.", markup=False, soft_wrap=True)
     elif revoke:
         _revoke_user_kubeconfigs(cluster_inventory, state, revoke, now)
     elif everybody:
         _list_user_kubeconfigs(cluster_inventory, state, now)
     else:
-        typer.echo(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)
+        output.echo(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)
 
 
 def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> datetime.timedelta:

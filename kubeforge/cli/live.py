@@ -9,6 +9,8 @@ from rich import console as consoles
 from rich import live, spinner, table, text
 from rich.console import Group, RenderableType
 
+from kubeforge import terminal
+
 
 class LiveReporter:
     """A `progress.Reporter` for terminals."""
@@ -36,15 +38,15 @@ class LiveReporter:
             self._steps_by_machine = {}
 
     def stage_ended(self, name: str, seconds: float, note: str) -> None:
-        self._finish_stage("[green]✓[/]", name, seconds, note)
+        self._finish_stage(text.Text("✓", "green"), name, seconds, note)
 
     def stage_failed(self, name: str, seconds: float) -> None:
-        self._finish_stage("[red]✗[/]", name, seconds, "")
+        self._finish_stage(text.Text("✗", "red"), name, seconds, "")
 
-    def _finish_stage(self, status_mark: str, name: str, seconds: float, detail: str) -> None:
+    def _finish_stage(self, status_mark: text.Text, name: str, seconds: float, detail: str) -> None:
         with self._lock:
             self._current_stage, self._steps_by_machine = "", {}
-        line = text.Text.from_markup(f"{status_mark} {name:<15} {seconds:6.1f} s  ")
+        line = text.Text.assemble(status_mark, f" {name:<15} {seconds:6.1f} s  ")
         line.append(detail, style="dim")
         self._console.print(line)
 
@@ -72,12 +74,12 @@ class LiveReporter:
         if not stage:
             return text.Text("")
         now = time.monotonic()
-        total = f"{now - start_time:6.1f} s  [dim](total {now - self._started_at:.0f} s)[/]"
+        total = (f"(total {now - self._started_at:.0f} s)", "dim")
         header = table.Table.grid(padding=(0, 1))
-        header.add_row(self._spinner, text.Text.from_markup(f"{stage:<15} {total}"))
+        header.add_row(self._spinner, text.Text.assemble(f"{stage:<15} {now - start_time:6.1f} s  ", total))
         body = table.Table.grid(padding=(0, 2))
         for machine, (step_text, step_start_time) in steps[-max(self._console.height - 6, 3) :]:
-            cell = text.Text(step_text, no_wrap=True, overflow="ellipsis")
+            cell = text.Text(terminal.escape_line(step_text), no_wrap=True, overflow="ellipsis")
             body.add_row(
                 " ",
                 text.Text(machine or "all", style="bold"),

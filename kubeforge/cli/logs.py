@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors
+from kubeforge import errors, terminal
 from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
@@ -104,7 +104,7 @@ def logs(
             for text in remote_command.stdout:
                 with output_lock:
                     line_count += 1
-                    sys.stdout.write(line_prefix + text.decode(errors="replace"))
+                    sys.stdout.write(line_prefix + terminal.escape(text.decode(errors="replace")))
                     sys.stdout.flush()
             code, problem = remote_command.wait_for_exit()
             if code:

@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kubeforge.cli import dev, error_reporting, help, inventories
+from kubeforge.cli import dev, error_reporting, help, inventories, output
 
 COMMANDS = (
     "up",
@@ -81,7 +81,7 @@ def _show_version(value: bool) -> None:
     if value:
         from kubeforge.cli import version
 
-        typer.echo(version.version_text())
+        output.echo(version.version_text())
         raise typer.Exit
 
 

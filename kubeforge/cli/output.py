@@ -1,13 +1,47 @@
-"""The option `-o json` of the commands that report on a cluster."""
+"""Prints everything that commands show, escaped by `kubeforge.terminal`, and defines the option `-o json`."""
 
 from __future__ import annotations
 
 import enum
 import sys
-from typing import Annotated
+from collections.abc import Iterable
+from typing import Annotated, Any
 
 import msgspec
 import typer
+from rich import console as consoles
+from rich.segment import Segment
+from rich.text import Text
+
+from kubeforge import terminal
+
+
+class Console(consoles.Console):
+    """A console that prints text literally. Styles come from `style` and `Text`, never from markup."""
+
+    def __init__(self, **options: Any) -> None:
+        # Emoji codes are off because IPv6 addresses can contain `:b:`.
+        super().__init__(markup=False, highlight=False, emoji=False, **options)
+
+    def render_str(self, text: str, **options: Any) -> Text:
+        """Escape strings before they are measured, so that tables stay aligned."""
+        return super().render_str(terminal.escape(text), **options)
+
+    def render(
+        self, renderable: consoles.RenderableType, options: consoles.ConsoleOptions | None = None
+    ) -> Iterable[Segment]:
+        for segment in super().render(renderable, options):
+            yield segment if segment.control else Segment(terminal.escape(segment.text), segment.style)
+
+
+def echo(message: object, *, nl: bool = True, err: bool = False) -> None:
+    """Print without wrapping or styles, and flush."""
+    typer.echo(terminal.escape(str(message)), nl=nl, err=err)
+
+
+def confirm(question: str) -> bool:
+    """Ask a yes-or-no question."""
+    return typer.confirm(terminal.escape(question))
 
 
 class Format(enum.StrEnum):
@@ -25,4 +59,4 @@ def encode(document: object) -> str:
 
 
 def print_json(document: object) -> None:
-    sys.stdout.write(encode(document))
+    sys.stdout.write(terminal.escape(encode(document)))

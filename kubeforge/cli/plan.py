@@ -110,7 +110,8 @@ def plan(
     if result.upgrade:
         title = f"upgrade from {result.upgrade.source_releases} to {result.upgrade.to}"
         common.console.print(
-            f"\n[bold]{title}[/], after a backup of the datastore, in this order:", soft_wrap=True
+            text.Text.assemble("\n", (title, "bold"), ", after a backup of the datastore, in this order:"),
+            soft_wrap=True,
         )
         for line in result.describe_upgrade_waves:
             common.console.print(f"  {line}", markup=False, soft_wrap=True)
@@ -179,7 +180,7 @@ def _plan_as_json(cluster: str, result: model.Plan, show_diffs: bool) -> dict[st
 def _print_plan_items(title: str, items: tuple[model.Item, ...], show_diffs: bool) -> None:
     if not items:
         return
-    common.console.print(f"\n[bold]{title}[/]")
+    common.console.print(f"\n{title}", style="bold")
     for kind in model.KINDS:
         for item in items:
             if item.kind != kind:

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.operations import machine_status
 from kubeforge.operations.backup import etcd_health
 from kubeforge.operations.backup import stage as datastore
@@ -57,7 +57,7 @@ def recover_etcd(
                 f"{name}: {etcd_health.describe_member(report)}", markup=False, soft_wrap=True
             )
         prompt = f"Make {survivor} the only etcd member? Writes that it has not received are lost."
-        if not yes and not typer.confirm(prompt):
+        if not yes and not output.confirm(prompt):
             common.exit_declined("nothing was changed")
         view = common.create_reporter()
         try:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import sys
 
-import typer
-
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.inventory import clouds, members, model
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.builtin_objects import drain, volume_losses
@@ -47,5 +45,5 @@ def confirm_removals(inventory: model.Inventory, state: states.ClusterState, *, 
     if not sys.stdin.isatty():
         raise errors.ConfigError(lines, hint="confirm with --yes, or revert the change to the inventory")
     common.print_lines(lines)
-    if not typer.confirm("Continue? Their pods are evicted, and KubeForge's services and data are removed."):
+    if not output.confirm("Continue? Their pods are evicted, and KubeForge's services and data are removed."):
         common.exit_declined("nothing was changed")

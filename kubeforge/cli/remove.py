@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import clouds
 from kubeforge.operations.membership import stage
@@ -43,7 +43,7 @@ def remove(
     common.require_state(cluster_inventory, state)
     if not yes:
         common.print_lines(volume_losses.data_loss_warnings(state, names))
-        if not typer.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
+        if not output.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "remove") as active_session:
         connected_inventory = provisioning.with_connections(cluster_inventory, state)

@@ -16,7 +16,7 @@ from control_plane.client import rest
 from control_plane.client.responses import ObjectList
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
-from kubeforge.cli import backup, common
+from kubeforge.cli import backup, common, output
 from kubeforge.inventory import model
 from kubeforge.operations.backup import lost_datastore, restore_preparation
 from kubeforge.operations.backup import stage as datastore
@@ -106,7 +106,7 @@ def restore(
         backup.open_backup_locally(file, inventory) as local_file,
         restore_preparation.open_backup(local_file, file) as saved_backup,
     ):
-        if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
+        if not yes and not output.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.exit_declined("nothing was replaced")
         with common.working(cluster_inventory, state, "restore") as active_session:
             # Without its datastore, a cluster cannot finish a migration first.

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.inventory import model
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import kubernetes_rollback, waves
@@ -61,7 +61,7 @@ def rollback(
             soft_wrap=True,
         )
         common.print_lines(rollouts.describe_dropped_data(connected_inventory, state, target_release))
-        if not yes and not typer.confirm("Roll back?"):
+        if not yes and not output.confirm("Roll back?"):
             common.exit_declined("nothing was changed")
         view = common.create_reporter()
         try:
@@ -100,7 +100,7 @@ def _roll_back_kubernetes(
             *kubernetes_rollback.describe_dropped_data(inventory, state, target),
         ]
     )
-    if not yes and not typer.confirm("Roll back?"):
+    if not yes and not output.confirm("Roll back?"):
         common.exit_declined("nothing was changed")
     with contextlib.closing(common.create_reporter()) as view:
         context = pipeline.Context(

@@ -15,7 +15,7 @@ import typer
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
 from kubeforge import errors, progress
-from kubeforge.cli import common
+from kubeforge.cli import common, output
 from kubeforge.inventory import members, model
 from kubeforge.operations import credential_renewal, users
 from kubeforge.operations.backup import key_checks, keyless_backups
@@ -130,7 +130,7 @@ def _confirm_unreadable_backups(inventory: model.Inventory, state: states.Cluste
             f"To keep them usable, copy {key_files} first, and restore with --keys.",
         ]
     )
-    if not yes and sys.stdin.isatty() and not typer.confirm("Rotate the key?"):
+    if not yes and sys.stdin.isatty() and not output.confirm("Rotate the key?"):
         common.exit_declined("nothing was changed")
 
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import typer
-
 from kubeforge import resources
+from kubeforge.cli import output
 
 FILE_NAME = ".kubeforge.schema.json"
 """The copy next to an inventory. It is hidden, or Ansible would read it as part of an inventory directory."""
@@ -18,4 +17,4 @@ def schema_json() -> str:
 
 def schema() -> None:
     """Print the inventory's JSON schema, for completion and validation in editors."""
-    typer.echo(schema_json(), nl=False)
+    output.echo(schema_json(), nl=False)

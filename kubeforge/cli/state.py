@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common, help, inventories
+from kubeforge.cli import common, help, inventories, output
 from kubeforge.state.remote import exchange, stage
 
 app = typer.Typer(
@@ -68,7 +68,7 @@ def push(inventory: common.InventoryOption = None, force: Force = False) -> None
 def path(inventory: common.InventoryOption = None) -> None:
     """Print the path of the local state directory."""
     _, state = common.open_cluster(inventory)
-    typer.echo(state.root)
+    output.echo(state.root)
 
 
 for command in (pull, push, path):

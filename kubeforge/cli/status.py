@@ -66,17 +66,18 @@ def _machine_table(status: cluster_status.Status) -> table.Table:
     nodes = status.nodes
     for machine in status.inventory.machines:
         node, services = nodes.get(machine.name), status.machines[machine.name]
-        text = f"{services.count} active"
+        problem = ""
         if services.problem:
-            text = f"[red]{services.problem}[/]"
+            problem = services.problem
         elif services.down:
-            text = f"[red]down: {', '.join(services.down)}[/]"
+            problem = f"down: {', '.join(services.down)}"
         elif failing_services := status.failing_services(machine.name):
-            text = f"[red]failing: {', '.join(failing_services)}[/]"
-        ready_cell = ("Ready" if node.ready else "[red]NotReady[/]") if node else "-"
+            problem = f"failing: {', '.join(failing_services)}"
+        summary = text.Text(problem, "red") if problem else f"{services.count} active"
+        ready_cell = ("Ready" if node.ready else text.Text("NotReady", "red")) if node else "-"
         role = ", ".join(machine.groups)
         version, release = node.version if node else "-", services.release or "-"
-        output_table.add_row(machine.name, machine.address, role, ready_cell, version, release, text)
+        output_table.add_row(machine.name, machine.address, role, ready_cell, version, release, summary)
     return output_table
 
 
@@ -116,7 +117,7 @@ def _expiry_table(statuses: dict[str, services.MachineStatus], api: cluster_stat
             )
             output_table.add_row(
                 category,
-                f"[red]{expires_at}[/]" if expires_soon else expires_at,
+                text.Text(expires_at, "red") if expires_soon else expires_at,
                 str(len(group_expiries)),
                 first_expiry.what,
             )

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import typer
-
 import kubeforge
+from kubeforge.cli import output
 from kubeforge.inventory import validate
 
 
@@ -14,4 +13,4 @@ def version_text() -> str:
 
 def version() -> None:
     """Print the version."""
-    typer.echo(version_text())
+    output.echo(version_text())

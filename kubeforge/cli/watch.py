@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import progress
-from kubeforge.cli import common, inventories, removal_prompt, signals
+from kubeforge.cli import common, inventories, output, removal_prompt, signals
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
@@ -47,7 +47,7 @@ def watch(
 
 def _print_line(text: str) -> None:
     """Print a line and flush it, so that it also appears promptly in a pipe."""
-    print(text, flush=True)
+    output.echo(text)
 
 
 @contextlib.contextmanager
