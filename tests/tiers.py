@@ -1,4 +1,4 @@
-"""A pytest plugin that puts every test into one tier, and that fails unexpected skips in CI.
+"""A pytest plugin that puts every test into one tier, gives it a timeout, and fails unexpected skips in CI.
 
 | marker | runs in | may need |
 | --- | --- | --- |
@@ -20,6 +20,11 @@ from collections.abc import Generator
 import pytest
 
 MARKERS = ("tier1", "tier2", "tier3")
+#: Seconds for a test and its fixtures, unless it has the marker ``timeout`` or pytest has ``--timeout``. They
+#: only stop a test that hangs, so they are far more than the slowest one needs on a busy machine.
+TIMEOUTS = {"tier1": 600, "tier2": 1800, "tier3": 4 * 3600}
+#: Tests in these directories install a cluster, and get at least these seconds.
+_CLUSTER_PATHS, _CLUSTER_TIMEOUT = ("tests/e2e/", "tests/convergence/"), 3600
 #: The longest matching prefix counts. Everything else is in tier 3.
 _PATHS = {
     "tests/unit/": 1,
@@ -106,6 +111,17 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(f"tier{tier_of(item.nodeid, needs_etcd=_needs_etcd(item))}")
     # Of a function's marker and a parameter's, the later tier counts.
     item.own_markers[:] = [marker for marker in item.own_markers if marker.name not in markers[:-1]]
+    _set_timeout(item)
+
+
+def timeout_of(path: str, tier_marker: str) -> int:
+    return max(TIMEOUTS[tier_marker], _CLUSTER_TIMEOUT if path.startswith(_CLUSTER_PATHS) else 0)
+
+
+def _set_timeout(item: pytest.Item) -> None:
+    if item.config.getoption("timeout") is None and not item.get_closest_marker("timeout"):
+        tier_marker = max(marker for marker in MARKERS if item.get_closest_marker(marker))
+        item.add_marker(pytest.mark.timeout(timeout_of(item.nodeid, tier_marker)))
 
 
 def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -12,6 +12,7 @@ from tests.e2e.cluster import Cluster, eventually
 
 pytestmark = [
     pytest.mark.tier3,
+    pytest.mark.timeout(float(os.environ.get("CHAOS_SECONDS") or 0) + 4 * 3600),
     pytest.mark.filterwarnings("ignore::ResourceWarning"),
     pytest.mark.usefixtures("abandoned_connections"),
 ]

@@ -60,9 +60,11 @@ def test_sample_of_fields_costs_linear_work(tmp_path: Path) -> None:
     measure(list(_SAMPLE), tmp_path)
 
 
+@pytest.mark.timeout(24 * 3600)
 def test_each_field_alone_costs_linear_work(tmp_path: Path) -> None:
     measure(cases.singles(), tmp_path)
 
 
+@pytest.mark.timeout(24 * 3600)
 def test_fields_in_pairs_cost_linear_work(tmp_path: Path) -> None:
     measure(cases.pairs(), tmp_path)

@@ -72,11 +72,15 @@ def soak(site: Site, seconds: float, record: Path) -> None:
     assert failed_passes == []
 
 
+_SOAK_SECONDS = 60 * float(os.environ.get("SOAK_MINUTES") or 120)
+
+
+@pytest.mark.timeout(_SOAK_SECONDS + 4 * 3600)
 def test_no_service_keeps_growing(tmp_path: Path) -> None:
     with prepare_site(tmp_path) as site:
         site.stack.is_upgraded = True
         site.write_inventory()
         site.kubeforge("up")
         site.use_everything()
-        soak(site, 60 * float(os.environ.get("SOAK_MINUTES") or 120), tmp_path / "usage.csv")
+        soak(site, _SOAK_SECONDS, tmp_path / "usage.csv")
         site.use_everything()

@@ -1,4 +1,4 @@
-"""Every test is in a tier, and in CI a skip fails the run unless it is on the allow-list."""
+"""Every test has a tier and a timeout, and in CI a skip fails the run unless it is on the allow-list."""
 
 import os
 import subprocess
@@ -20,6 +20,16 @@ def test_skips_in_its_body():
 def test_allowed():
     pass
 """
+HANGS = """
+import threading
+
+def wait_in_a_thread():
+    threading.Event().wait()
+
+def test_hangs():
+    threading.Thread(target=wait_in_a_thread, daemon=True).start()
+    threading.Event().wait()
+"""
 
 
 def run_pytest(directory, ci):
@@ -27,18 +37,14 @@ def run_pytest(directory, ci):
     tests.mkdir(parents=True)
     (tests / "test_kubelet_runtime_features.py").write_text(SKIPS)
     (tests / "test_module.py").write_text("import pytest\npytest.importorskip('no_such_module')\n")
+    return run_with_tiers(directory, "--continue-on-collection-errors", ci=ci)
+
+
+def run_with_tiers(directory, *arguments, ci=""):
     (directory / "pytest.ini").write_text("[pytest]\n")
     environment = {**os.environ, "CI": ci, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [
-        sys.executable,
-        "-P",
-        "-m",
-        "pytest",
-        "-q",
-        "-p",
-        "tests.tiers",
-        "--continue-on-collection-errors",
-    ]
+    plugins = ("-p", "tests.tiers", "-p", "pytest_timeout")
+    command = [sys.executable, "-P", "-m", "pytest", "-q", *plugins, *arguments]
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
 
 
@@ -72,3 +78,16 @@ def test_path_determines_test_tier(path, needs_etcd, tier):
 def test_skip_allow_list_has_no_stale_entries():
     for path, reason, _ in tiers.ALLOWED_SKIPS:
         assert reason in (ROOT / path).read_text()
+
+
+def test_test_has_the_timeout_of_its_tier(request):
+    if request.config.getoption("timeout") is None:
+        assert request.node.get_closest_marker("timeout").args == (tiers.TIMEOUTS["tier1"],)
+    assert tiers.timeout_of("tests/e2e/test_smoke.py", "tier1") > tiers.TIMEOUTS["tier2"]
+
+
+def test_hanging_test_fails_with_the_stacks_of_all_threads(tmp_path):
+    (tmp_path / "test_hangs.py").write_text(HANGS)
+    result = run_with_tiers(tmp_path, "--timeout=0.5")
+    assert result.returncode == 1
+    assert "Timeout" in result.stdout and "in wait_in_a_thread" in result.stdout
