@@ -24,17 +24,13 @@
           kubeforge.machine.unit: {name: kube-apiserver, state: stopped}
 
         - name: Copy the data
-          ansible.builtin.command:
-            argv:
-              - /opt/kubeforge/venv/bin/python3
-              - -m
-              - control_plane.apiserver.storage.migrate_to_etcd
-              - --etcd-cafile=/etc/kubernetes/pki/etcd/ca.crt
-              - --etcd-certfile=/etc/kubernetes/pki/etcd/healthcheck-client.crt
-              - --etcd-keyfile=/etc/kubernetes/pki/etcd/healthcheck-client.key
-              - /var/lib/kube-apiserver/state.db
-              - https://127.0.0.1:2379
-          changed_when: true
+          kubeforge.machine.shell:
+            script: >-
+              /opt/kubeforge/venv/bin/python3 -m control_plane.apiserver.storage.migrate_to_etcd
+              --etcd-cafile=/etc/kubernetes/pki/etcd/ca.crt
+              --etcd-certfile=/etc/kubernetes/pki/etcd/healthcheck-client.crt
+              --etcd-keyfile=/etc/kubernetes/pki/etcd/healthcheck-client.key
+              /var/lib/kube-apiserver/state.db https://127.0.0.1:2379
       rescue:
         - name: Resume with the old datastore
           kubeforge.machine.unit: {name: kube-apiserver}

@@ -14,18 +14,19 @@
           - {path: /var/backups/kubeforge, mode: "0700"}
 
     - name: Save an etcd snapshot on the etcd machine
-      ansible.builtin.shell: |
-        pgrep -x etcd >/dev/null || exit 0
-        # If the member has no quorum or hangs, copy its database file instead.
-        ETCDCTL_API=3 timeout 60 etcdctl --dial-timeout=5s --command-timeout=50s --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt \
-          --cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt --key=/etc/kubernetes/pki/etcd/healthcheck-client.key \
-          snapshot save {{ backup }}.new || cp /var/lib/etcd/member/snap/db {{ backup }}.new || {
-          rm -f {{ backup }}.new {{ backup }}.new.part
-          test -d /var/lib/etcd/member || exit 0
-          echo "cannot save a snapshot in {{ backup }}; free some disk space, or stop etcd to continue without a snapshot" >&2
-          exit 1
-        }
-        chmod 0600 {{ backup }}.new && mv {{ backup }}.new {{ backup }}
+      kubeforge.machine.shell:
+        script: |
+          pgrep -x etcd >/dev/null || exit 0
+          # If the member has no quorum or hangs, copy its database file instead.
+          ETCDCTL_API=3 timeout 60 etcdctl --dial-timeout=5s --command-timeout=50s --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt \
+            --cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt --key=/etc/kubernetes/pki/etcd/healthcheck-client.key \
+            snapshot save {{ backup }}.new || cp /var/lib/etcd/member/snap/db {{ backup }}.new || {
+            rm -f {{ backup }}.new {{ backup }}.new.part
+            test -d /var/lib/etcd/member || exit 0
+            echo "cannot save a snapshot in {{ backup }}; free some disk space, or stop etcd to continue without a snapshot" >&2
+            exit 1
+          }
+          chmod 0600 {{ backup }}.new && mv {{ backup }}.new {{ backup }}
       register: __snapshot
       changed_when: __snapshot.stdout != ''
 
@@ -39,17 +40,18 @@
       vars:
         data: /var/lib/kube-apiserver/state.db
         backup: /var/backups/kubeforge/{{ kubeforge_cluster_name }}-sqlite.db
-      ansible.builtin.shell: |
-        test -s {{ data }} || exit 0
-        umask 077
-        mkdir -p "$(dirname {{ backup }})" && rm -f {{ backup }}.new* &&
-          python3 -I -c 'import sqlite3, sys; data, copy = map(sqlite3.connect, sys.argv[1:]); data.backup(copy); copy.close()' \
-            {{ data }} {{ backup }}.new && sync {{ backup }}.new && mv {{ backup }}.new {{ backup }} || {
-          rm -f {{ backup }}.new*
-          echo "cannot save a snapshot in {{ backup }}; free some disk space, or move {{ data }} away to continue without one" >&2
-          exit 1
-        }
-        echo saved
+      kubeforge.machine.shell:
+        script: |
+          test -s {{ data }} || exit 0
+          umask 077
+          mkdir -p "$(dirname {{ backup }})" && rm -f {{ backup }}.new* &&
+            python3 -I -c 'import sqlite3, sys; data, copy = map(sqlite3.connect, sys.argv[1:]); data.backup(copy); copy.close()' \
+              {{ data }} {{ backup }}.new && sync {{ backup }}.new && mv {{ backup }}.new {{ backup }} || {
+            rm -f {{ backup }}.new*
+            echo "cannot save a snapshot in {{ backup }}; free some disk space, or move {{ data }} away to continue without one" >&2
+            exit 1
+          }
+          echo saved
       register: __snapshot
       changed_when: __snapshot.stdout != ''
 

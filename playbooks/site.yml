@@ -76,12 +76,14 @@
       ansible.builtin.import_role: {name: containerd, rolespec_validate: false}
       when: kubeforge_cri_endpoint is undefined
     - name: External container runtime
-      ansible.builtin.wait_for:
-        path: "{{ kubeforge_cri_endpoint | regex_replace('^unix://', '') }}"
-        timeout: 10
-        msg: >-
-          there is no socket {{ kubeforge_cri_endpoint }}: install and start the runtime on this machine,
-          or remove `container_runtime.endpoint` to use containerd
+      kubeforge.machine.shell:
+        script: |
+          endpoint={{ kubeforge_cri_endpoint | quote }}
+          for _ in $(seq 10); do [ -e "${endpoint#unix://}" ] && exit 0; sleep 1; done
+          printf '%s %s\n' "there is no socket $endpoint: install and start the runtime on this machine," \
+            'or remove `container_runtime.endpoint` to use containerd' >&2
+          exit 1
+      changed_when: false
       when: kubeforge_cri_endpoint is defined
     - name: Import the images into an external containerd
       kubeforge.machine.images:

@@ -12,10 +12,8 @@
       tags: [packages]
 
     - name: Reboot
-      ansible.builtin.reboot:
+      kubeforge.machine.reboot:
         msg: KubeForge is rebooting this machine to apply updates
-        # A machine that is a container shares its host's boot ID, which does not change when the container restarts.
-        boot_time_command: cat /proc/sys/kernel/random/boot_id; systemctl show --property=UserspaceTimestampMonotonic
       tags: [reboot]
 
     - name: Wait for the services

@@ -47,6 +47,9 @@ PARTS = {
         "host task job_vars play_context loader shared_loader_obj final_q variable_manager"
     ),
     "ansible.plugins.connection.ssh:Connection._build_command": "self binary subsystem other_args",
+    "ansible.plugins.connection.ssh:subprocess.Popen": "args",
+    "ansible.plugins.action.reboot:ActionModule.get_distribution": "self task_vars",
+    "ansible.plugins.action.reboot:ActionModule.get_shutdown_command": "self task_vars distribution",
     "ansible.plugins.action:ActionBase._low_level_execute_command": "self cmd sudoable in_data",
     "ansible.plugins.action:ActionBase._find_needle": "self dirname needle",
     "ansible.plugins.action:ActionBase._make_tmp_path": "self",

@@ -17,9 +17,7 @@ from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing, sessions
 
-_PROTOCOL_MODULE_PATH = (
-    "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils/protocol.py"
-)
+_MODULE_DIRECTORY = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils"
 _Key = tuple[str, Path]
 _PROBE_SECONDS = 5.0
 _MAX_IDLE_PROCESSES = 512
@@ -27,12 +25,12 @@ _MAX_IDLE_PROCESSES = 512
 
 
 @functools.cache
-def _load_protocol_module() -> ModuleType:
+def _load_module(name: str) -> ModuleType:
     """Load the collection's module, which is not on our import path.
 
     `runpy.run_path` fails once Ansible has read an inventory, because its import hook claims this path.
     """
-    spec = importlib.util.spec_from_file_location("protocol", resources.path(_PROTOCOL_MODULE_PATH))
+    spec = importlib.util.spec_from_file_location(name, resources.path(f"{_MODULE_DIRECTORY}/{name}.py"))
     assert spec and spec.loader
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
@@ -49,18 +47,19 @@ class Process:
         self._command.channel.settimeout(seconds)
 
     def call(self, programs: Sequence[str], params: dict[str, Any], *, check: bool = False) -> dict[str, Any]:
-        """Load `programs`, and return the result of the last one.
+        """Load `programs`, and return the declared fields of the last one's result.
 
         Raises: ssh.Unreachable.
         """
-        return self._exchange(_load_protocol_module().encode_request(tuple(programs), params, check=check))
+        reply = self._exchange(_load_module("protocol").encode_request(tuple(programs), params, check=check))
+        return dict(_load_module("replies").accept(programs[-1], reply))
 
     def probe(self) -> None:
         """Wait for the response to an empty request. Raises: ssh.Unreachable."""
-        self._exchange(_load_protocol_module().PROBE)
+        self._exchange(_load_module("protocol").PROBE)
 
     def _exchange(self, request: bytes) -> dict[str, Any]:
-        protocol = _load_protocol_module()
+        protocol = _load_module("protocol")
         self._command.send(f"{request.decode()}\n")
         for line in self._command.stdout:
             text = line.decode(errors="replace")
@@ -147,9 +146,9 @@ def start(
 
 @contextlib.contextmanager
 def _new_process(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator[Process]:
-    python = _load_protocol_module().interpreter(machine.variables.get("ansible_python_interpreter"))
+    python = _load_module("protocol").interpreter(machine.variables.get("ansible_python_interpreter"))
     script = (
-        f"{python} -I -c {shlex.quote(_load_protocol_module().START)}"  # It can be `/usr/bin/env python3`.
+        f"{python} -I -c {shlex.quote(_load_module('protocol').START)}"  # It can be `/usr/bin/env python3`.
     )
     command_line, password = connection.wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
     with ssh.connect(machine, known_hosts) as client:

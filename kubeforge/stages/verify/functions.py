@@ -16,6 +16,8 @@ from kubeforge.ssh import client as ssh
 from kubeforge.stages.converge import programs
 from kubeforge.state import local as states
 
+_MAX_SLOWDOWN = 5.0
+
 
 class Function(NamedTuple):
     """Something that users need. `status` reports it if it `is_essential`; others may be off on purpose."""
@@ -122,4 +124,9 @@ def run_on_machine(
         report = process.call(("function_checks",), params)
     if report.get("failed"):
         raise ssh.Unreachable(machine.name, report["msg"].strip().rpartition("\n")[2], "check the machine")
-    return report
+    # A machine reports only on what it was asked about, and cannot stretch the deadlines of the others.
+    services = {unit: service for unit, service in report["services"].items() if unit in units}
+    for service in services.values():
+        checks = service["functions"]
+        service["functions"] = {check: checks[check] for check in checks if name_of(check) in FUNCTIONS}
+    return report | {"services": services, "slowdown": min(max(report["slowdown"], 1.0), _MAX_SLOWDOWN)}

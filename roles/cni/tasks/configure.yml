@@ -7,11 +7,12 @@
       - {template: network-manager.conf.j2, dest: /etc/NetworkManager/conf.d/kubeforge-cni.conf}
   register: __cni_files
 
-- name: Reload NetworkManager # noqa: no-handler command-instead-of-module
-  ansible.builtin.shell: |
-    if systemctl is-active --quiet NetworkManager; then
-      systemctl reload NetworkManager && echo reloaded
-    fi
+- name: Reload NetworkManager # noqa: no-handler
+  kubeforge.machine.shell:
+    script: |
+      if systemctl is-active --quiet NetworkManager; then
+        systemctl reload NetworkManager && echo reloaded
+      fi
   when: __cni_files is changed and kubeforge_machine.network_manager | default(true)
   register: __cni_reload
   changed_when: __cni_reload.stdout != ''

@@ -3,9 +3,10 @@
   kubeforge.machine.unit: {name: kube-proxy, state: stopped}
 
 - name: Remove kube-proxy's rules
-  ansible.builtin.shell: |
-    [ -e /etc/systemd/system/kube-proxy.service ] || exit 0 # Any existing rules belong to another proxy.
-    {{ kube_proxy_program }} --cleanup && echo removed
+  kubeforge.machine.shell:
+    script: |
+      [ -e /etc/systemd/system/kube-proxy.service ] || exit 0 # Any existing rules belong to another proxy.
+      {{ kube_proxy_program }} --cleanup && echo removed
   register: __kube_proxy_removed
   changed_when: __kube_proxy_removed.stdout != ''
 

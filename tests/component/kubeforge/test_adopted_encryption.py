@@ -110,7 +110,7 @@ class Cluster:
             self._save_etcd(self._etcd)
         elif "--skip-tags" not in arguments:
             (task,) = yaml.safe_load(resources.path("playbooks/reset.yml").read_text())[1]["tasks"]
-            script = jinja2.Template(task["ansible.builtin.shell"]).render(
+            script = jinja2.Template(task["kubeforge.machine.shell"]["script"]).render(
                 data=self.data, backup=self.snapshot
             )
             subprocess.run(["sh", "-c", script], check=True, capture_output=True)
@@ -121,7 +121,7 @@ class Cluster:
 
     def _save_etcd(self, etcd: Etcd) -> None:
         task = yaml.safe_load(resources.path("playbooks/reset.yml").read_text())[0]["tasks"][1]
-        script = jinja2.Template(task["ansible.builtin.shell"]).render(backup=self.snapshot)
+        script = jinja2.Template(task["kubeforge.machine.shell"]["script"]).render(backup=self.snapshot)
         for installed, local in {
             "https://127.0.0.1:2379": etcd.endpoints[0],
             "/etc/kubernetes/pki/etcd/ca.crt": etcd.pki.cafile,

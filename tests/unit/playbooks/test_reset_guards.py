@@ -178,7 +178,7 @@ def test_purge_keeps_needed_packages_and_those_that_were_already_removable(monke
 
 def save_etcd_snapshot(top, **programs):
     """Runs the playbook's script below `top`, with shell commands in place of `programs`."""
-    script = PLAYBOOK[0]["tasks"][-1]["ansible.builtin.shell"]
+    script = PLAYBOOK[0]["tasks"][-1]["kubeforge.machine.shell"]["script"]
     script = script.replace("{{ backup }}", f"{top}/backups/etcd.db").replace("/var/lib/etcd", f"{top}/etcd")
     create(top, {"etcd/member/snap/db": "database", "backups/etcd.db": "earlier"})
     for name, body in ({"pgrep": "true", "etcdctl": "false"} | programs).items():

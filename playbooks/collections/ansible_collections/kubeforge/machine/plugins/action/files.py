@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 from ansible.errors import AnsibleActionFail, AnsibleError
 from ansible.template import trust_as_template
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.rollouts import RolloutAction
+from ansible_collections.kubeforge.machine.plugins.remote.files import affected_units
 
 COLLECTION = Path(__file__).parents[2]
 KEYS = {"template", "copy", "names", "content", "dest", "mode", "owner", "group", "secret", "shared", "vars"}
@@ -46,6 +47,9 @@ class ActionModule(RolloutAction):
         result = self.remote(arguments | {"files": files, "owner": self._owner(variables)}, variables)
         old_contents = result.pop("before", {})
         return result | {"diff": self._build_diff(files, old_contents, result)}
+
+    def unit_to_hold(self, params: dict[str, Any]) -> str:
+        return next(iter(affected_units(params)), "")
 
     def _owner(self, variables: dict[str, Any]) -> list[str]:
         """Return the role and task for the machine's record, which only a playbook that prunes keeps."""

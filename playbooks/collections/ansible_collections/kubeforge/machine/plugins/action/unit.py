@@ -21,3 +21,6 @@ class ActionModule(RolloutAction):
         "guard": {"type": "list", "elements": "str", "default": []},
         "guard_timeout": {"type": "int", "default": 60},
     }
+
+    def unit_to_hold(self, params: dict[str, Any]) -> str:
+        return str(params["name"])

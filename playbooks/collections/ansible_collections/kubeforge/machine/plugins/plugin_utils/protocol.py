@@ -15,6 +15,10 @@ from typing import Any
 
 PROGRAMS = Path(__file__).parents[1] / "remote"
 MARK = "kubeforge-result:"
+MAX_OUTPUT_BYTES = 16 << 20
+"""How much a machine may print for one request."""
+MAX_SECONDS = 3600.0
+"""How long one request may take. The programs have their own, shorter deadlines."""
 START = ";".join(
     (
         "import os,zlib,base64",
@@ -108,8 +112,23 @@ def encode_request(programs: tuple[str, ...], params: dict[str, Any], *, check: 
 
 
 def parse_result(output: str) -> dict[str, Any] | None:
-    """Extract the result from the machine's output."""
+    """Extract the result from the machine's output. Pass it to `replies.accept` before you use it."""
     for line in output.splitlines():
         if line.startswith(MARK):
-            return dict(json.loads(line.removeprefix(MARK)))
+            try:
+                result = json.loads(line.removeprefix(MARK))
+            except (ValueError, RecursionError):
+                result = None
+            is_object = isinstance(result, dict)
+            return (
+                result if is_object else {"failed": True, "msg": "the machine's reply is not a JSON object"}
+            )
     return None
+
+
+def too_large() -> str:
+    return f"the machine printed more than {MAX_OUTPUT_BYTES >> 20} MiB in reply to one command"
+
+
+def too_slow(seconds: float) -> str:
+    return f"the machine did not finish a command within {seconds:g} s"

@@ -5,7 +5,8 @@ call. The programs in `plugins/remote` need only the standard library. They are 
 standard input, leave no files behind, and respond with one line of JSON.
 
 Each program has `run(params, check)`, which returns the result or raises `Failure` with a message for the
-user.
+user. `replies.py` declares the fields of that result. Stock modules must not run on a machine, because
+Ansible obeys whatever their result says.
 
 If the variable `kubeforge_records` names a directory, each task appends its first call to a file there that
 is named after the machine. `remote/drift.py` can repeat those calls without Ansible.
@@ -15,11 +16,12 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 from typing import Any, ClassVar
 
 from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
-from ansible_collections.kubeforge.machine.plugins.plugin_utils import resident, threads
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import replies, resident, ssh_limits, threads
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import PROGRAMS as PROGRAMS
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import (
     START,
@@ -28,6 +30,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import 
     parse_result,
     program_sources,
 )
+
+_MAX_TEMPORARY_PATH_BYTES = 512
 
 
 class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
@@ -40,6 +44,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def run(self, tmp: Any = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
+        ssh_limits.apply(self._connection)
         threads.allow_other_threads_during_io(self._connection)
         result.update(self.act(self.arguments(), task_vars or {}))
         return result
@@ -59,13 +64,28 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         python = interpreter(self._templar.template(variables.get("ansible_python_interpreter")))
         with resident.prefer_resident_process(self._connection):
             exec_result = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
-        if (result := parse_result(exec_result["stdout"])) is not None:
+        if (reply := parse_result(exec_result["stdout"])) is not None:
+            result = replies.accept(self.programs[-1], reply)
             self._record_call(params, result, variables)
             return result
         message = (exec_result["stderr"] or exec_result["stdout"]).strip()[-800:]
         raise AnsibleActionFail(
             f"{python} on the machine returned no result (exit code {exec_result['rc']}): {message}"
         )
+
+    def _make_tmp_path(self, remote_user: str | None = None) -> str:
+        """Return a new directory on the machine, which chooses its name.
+
+        The name becomes part of a command for sftp, which reads the rest of a long line as another command,
+        and can run commands on the admin host.
+        """
+        path = str(super()._make_tmp_path(remote_user))
+        if (
+            not (path.startswith("/") and path.isprintable())
+            or len(shlex.quote(path).encode()) > _MAX_TEMPORARY_PATH_BYTES
+        ):
+            raise AnsibleActionFail("the machine's reply has an invalid name for a temporary directory")
+        return path
 
     def rendered_call(
         self, params: dict[str, Any], variables: dict[str, Any], held: str = ""

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import protocol, threads
 
 BROKER: list[str] = []
 """The broker's socket once the `resident` callback has started it. Forks inherit it."""
@@ -39,10 +39,20 @@ def send_to_resident_process(connection: Any, command: str, request: bytes) -> b
     ]
     # Ansible adds a random marker to each command that uses become.
     key = re.sub(r"BECOME-SUCCESS-\w+", "", "\0".join(argv))
+    header = {
+        "key": key,
+        "argv": argv,
+        "limits": {
+            "max_bytes": protocol.MAX_OUTPUT_BYTES,
+            "seconds": protocol.MAX_SECONDS,
+            "too_large": protocol.too_large(),
+            "too_slow": protocol.too_slow(protocol.MAX_SECONDS),
+        },
+    }
     try:
         with threads.allow_other_threads(), socket.socket(socket.AF_UNIX) as client:
             client.connect(BROKER[0])
-            client.sendall(json.dumps({"key": key, "argv": argv}).encode() + b"\n" + request + b"\n")
+            client.sendall(json.dumps(header).encode() + b"\n" + request + b"\n")
             with client.makefile("rb") as file:
                 return file.read()
     except OSError:

@@ -11,16 +11,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from ansible.errors import AnsibleActionFail
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
 
 class RolloutAction(RemoteAction):
     """Gives the programs `rollout`: the variable with this machine's `address`, or None."""
 
+    def unit_to_hold(self, params: dict[str, Any]) -> str:
+        """Return the only unit whose change the machine may hold back in this call."""
+        return ""
+
     def remote(self, params: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         config = variables.get("kubeforge_rollout")
         rollout = {**config, "address": variables["kubeforge_address"]} if config else None
         result = super().remote(params | {"rollout": rollout}, variables)
+        if result.get("held") and result["held"] != self.unit_to_hold(params):
+            raise AnsibleActionFail("the machine's reply holds back a unit that this step does not change")
         if rollout and result.get("held"):
             with open(rollout["held"], "a", encoding="utf-8") as file:
                 file.write(f"{variables['inventory_hostname']} {result['held']}\n")

@@ -140,11 +140,15 @@ class Changes:
     unknown = id_for_missing_name
 
 
-def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Apply the files; a rollout holds back those of a service that works, or records how to undo them."""
+def affected_units(params: dict[str, Any]) -> list[str]:
     units = [match[1] for entry in params["files"] if (match := UNIT_FILE.search(entry["dest"]))]
     # Removing a drop-in changes its service too, and any daemon-reload would hide that a restart is due.
-    units += [match[1] for path in params["absent"] if (match := UNIT_FILE.search(path)) and match[2]]
+    return units + [match[1] for path in params["absent"] if (match := UNIT_FILE.search(path)) and match[2]]
+
+
+def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
+    """Apply the files; a rollout holds back those of a service that works, or records how to undo them."""
+    units = affected_units(params)
     rollout = params.get("rollout")
     state_files = kubelet_state.outdated_files(params["files"])
     needs_drain = kubelet_state.has_assignments(state_files)
