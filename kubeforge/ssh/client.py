@@ -13,7 +13,7 @@ import msgspec
 import paramiko
 
 from kubeforge.inventory import connection, model
-from kubeforge.ssh import framing, login_errors, masters, paramiko_login, process_client
+from kubeforge.ssh import framing, limits, login_errors, masters, paramiko_login, process_client
 from kubeforge.ssh import private_key_checks as private_keys
 
 # paramiko's threads log tracebacks for errors that we report ourselves.
@@ -98,13 +98,14 @@ def is_local_error(client: paramiko.SSHClient, error: Exception) -> bool:
 
 
 def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: float = 120.0) -> Output:
-    """Run one command; `timeout` limits each wait for output.
+    """Run one command; `timeout` limits each wait for output, and `limits` has the totals.
 
     What the login shell prints is not part of the output.
 
     Raises: OSError, EOFError, paramiko.SSHException.
     """
     remote_command = framing.Command(client, command, timeout)
+    remote_command.limit(timeout and limits.WAITS_PER_COMMAND * timeout, limits.MAX_OUTPUT_BYTES)
     remote_command.send(stdin, last=True)
     output = remote_command.stdout.read().decode(errors="replace")
     code, problems = remote_command.wait_for_exit()

@@ -7,12 +7,15 @@ command prints a random marker before and after its output, and only what lies b
 from __future__ import annotations
 
 import io
+import math
 import secrets
 import shlex
 from collections.abc import Callable
 from typing import Any
 
 import paramiko
+
+from kubeforge.ssh import limits, process_client
 
 _CHUNK_BYTES = 1 << 18
 _SSH_FAILED = 255
@@ -82,8 +85,20 @@ class Command:
             wrap_command(command, self._marker), timeout=timeout
         )
         self.channel = reader.channel
-        self._unframed_stream = UnframedStream(self.channel.recv, self._marker)
+        self._budget = limits.Budget()
+        self._unframed_stream = UnframedStream(self._receive, self._marker)
         self.stdout = io.BufferedReader(self._unframed_stream, _CHUNK_BYTES)
+
+    def limit(self, seconds: float | None, max_bytes: float) -> None:
+        """Limit the total time and output from now on. Past either, reading and writing raise OSError."""
+        self._budget = limits.Budget(seconds or math.inf, max_bytes)
+        if isinstance(self.channel, process_client.ProcessChannel):
+            self.channel.budget = self._budget
+
+    def _receive(self, size: int) -> bytes:
+        data = self.channel.recv(size)
+        self._budget.spend(len(data))
+        return data
 
     def send(self, text: str, *, last: bool = False) -> None:
         """Write to the command's input; with `last`, close it afterwards."""

@@ -5,12 +5,14 @@ As with paramiko, errors of the connection have no errno, which distinguishes th
 
 from __future__ import annotations
 
+import contextlib
+import math
 import os
 import selectors
 import shlex
 import socket
 import subprocess
-import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
@@ -18,9 +20,10 @@ from typing import Any, Protocol
 import paramiko
 from paramiko import channel as channels
 
-from kubeforge.ssh import masters, processes
+from kubeforge.ssh import limits, masters, processes
 
 _CHUNK_BYTES = 1 << 18
+_EXIT_POLL_SECONDS = 0.05
 _LOGIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -64,14 +67,18 @@ class ProcessChannel(paramiko.Channel):
         super().__init__(0)
         self._output = bytearray()
         self._has_output_ended = False
-        self._error_offset = 0
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - `close` closes it
+        self._errors = bytearray()
+        self._have_errors_ended = False
+        self.budget = limits.Budget()
         self._stdin, child_stdin = socket.socketpair()
         self._stdout, child_stdout = socket.socketpair()
+        error_pipe = os.pipe()
+        self._stderr, child_stderr = os.fdopen(error_pipe[0], "rb", 0), os.fdopen(error_pipe[1], "wb", 0)
         self._stdin.setblocking(False)
-        with child_stdin, child_stdout:
+        os.set_blocking(self._stderr.fileno(), False)
+        with child_stdin, child_stdout, child_stderr:
             try:
-                self._command = start([child_stdin.fileno(), child_stdout.fileno(), self._errors.fileno()])
+                self._command = start([child_stdin.fileno(), child_stdout.fileno(), child_stderr.fileno()])
             except BaseException:
                 self._close_files()
                 raise
@@ -80,19 +87,43 @@ class ProcessChannel(paramiko.Channel):
         """Wait for output and buffer it. With `for_input`, return whether the command accepts input."""
         if self.closed:
             raise OSError("the channel is closed")
-        with selectors.PollSelector() as selector:
-            if not self._has_output_ended:
-                selector.register(self._stdout, selectors.EVENT_READ)
-            if for_input:
-                selector.register(self._stdin, selectors.EVENT_WRITE)
-            ready = [key.fileobj for key, _ in selector.select(self.timeout)]
-        if not ready:
-            raise self._timeout_error()
-        if self._stdout in ready:
-            data = self._stdout.recv(_CHUNK_BYTES)
-            self._output += data
-            self._has_output_ended = not data
-        return self._stdin in ready
+        deadline = self._deadline()
+        while True:
+            with selectors.PollSelector() as selector:
+                if not self._has_output_ended:
+                    selector.register(self._stdout, selectors.EVENT_READ)
+                if not self._have_errors_ended:
+                    selector.register(self._stderr, selectors.EVENT_READ)
+                if for_input:
+                    selector.register(self._stdin, selectors.EVENT_WRITE)
+                seconds = None if deadline == math.inf else deadline - time.monotonic()
+                ready = [key.fileobj for key, _ in selector.select(seconds)]
+            if self._stderr in ready:
+                self._read_errors()
+            if self._stdout in ready:
+                data = self._stdout.recv(_CHUNK_BYTES)
+                self._output += data
+                self._has_output_ended = not data
+                limits.check_size(len(self._output), limits.MAX_OUTPUT_BYTES)
+            self.budget.spend(0)
+            if self._stdin in ready or self._stdout in ready:
+                return self._stdin in ready
+            if time.monotonic() >= deadline:
+                raise self._timeout_error()
+
+    def _deadline(self) -> float:
+        return min(
+            self.budget.deadline, math.inf if self.timeout is None else time.monotonic() + self.timeout
+        )
+
+    def _read_errors(self) -> None:
+        """Buffer the error output that has arrived. A daemon may keep that stream open, so never wait."""
+        with contextlib.suppress(BlockingIOError):
+            while not (self._have_errors_ended or self.closed):
+                data = os.read(self._stderr.fileno(), _CHUNK_BYTES)
+                self._errors += data
+                self._have_errors_ended = not data
+                limits.check_size(len(self._errors), limits.MAX_OUTPUT_BYTES)
 
     def _timeout_error(self) -> TimeoutError:
         return TimeoutError(f"no response within {self.timeout:g} s")
@@ -137,14 +168,16 @@ class ProcessChannel(paramiko.Channel):
     def recv_stderr(self, nbytes: int) -> bytes:
         if not self.recv_stderr_ready():
             self.recv_exit_status()
-        if self.closed:
+        if not self.recv_stderr_ready():
             return b""
-        data = os.pread(self._errors.fileno(), nbytes, self._error_offset)
-        self._error_offset += len(data)
+        data = bytes(self._errors[:nbytes])
+        del self._errors[:nbytes]
+        self.budget.spend(len(data))
         return data
 
     def recv_stderr_ready(self) -> bool:
-        return not self.closed and os.fstat(self._errors.fileno()).st_size > self._error_offset
+        self._read_errors()
+        return not self.closed and bool(self._errors)
 
     def exit_status_ready(self) -> bool:
         return self._command.wait(0) is not None
@@ -152,8 +185,13 @@ class ProcessChannel(paramiko.Channel):
     def recv_exit_status(self) -> int:
         while not (self._has_output_ended or self.closed):
             self._wait()
-        if (code := self._command.wait(self.timeout)) is None:
-            raise self._timeout_error()
+        deadline = self._deadline()
+        # The command cannot exit while it is blocked on its error output.
+        while (code := self._command.wait(_EXIT_POLL_SECONDS)) is None:
+            self._read_errors()
+            self.budget.spend(0)
+            if time.monotonic() >= deadline:
+                raise self._timeout_error()
         return code
 
     def close(self) -> None:
@@ -165,7 +203,7 @@ class ProcessChannel(paramiko.Channel):
         self.closed = True
         self._stdin.close()
         self._stdout.close()
-        self._errors.close()
+        self._stderr.close()
 
 
 class ProcessClient(paramiko.SSHClient):

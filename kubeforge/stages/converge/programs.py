@@ -20,6 +20,7 @@ from kubeforge.ssh import framing, sessions
 _MODULE_DIRECTORY = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils"
 _Key = tuple[str, Path]
 _PROBE_SECONDS = 5.0
+_EXIT_SECONDS = 120.0
 _MAX_IDLE_PROCESSES = 512
 """Each one takes an ssh process and four file descriptors on this computer."""
 
@@ -60,6 +61,7 @@ class Process:
 
     def _exchange(self, request: bytes) -> dict[str, Any]:
         protocol = _load_module("protocol")
+        self._command.limit(self._command.channel.gettimeout(), protocol.MAX_OUTPUT_BYTES)
         self._command.send(f"{request.decode()}\n")
         for line in self._command.stdout:
             text = line.decode(errors="replace")
@@ -156,6 +158,7 @@ def _new_process(machine: model.Machine, known_hosts: Path, timeout: float) -> I
         command.send(password)
         yield Process(machine.name, command)
         # The next session on this connection must not exceed the server's MaxSessions.
+        command.limit(_EXIT_SECONDS, _load_module("protocol").MAX_OUTPUT_BYTES)
         command.send("", last=True)
         command.stdout.read()
         command.wait_for_exit()
