@@ -80,7 +80,7 @@ def _query(
 
 
 def _format_names(names: Collection[str]) -> str:
-    """Join names, which come from users and so must not control the terminal."""
+    """Join names, which come from users and so must stay on one line."""
     text = ", ".join(sorted(names)[:_NAMES_SHOWN])
     suffix = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
     return "".join(character if character.isprintable() else "?" for character in text) + suffix

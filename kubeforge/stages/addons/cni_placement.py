@@ -39,6 +39,9 @@ async def keep_in_place(
 def _configures_cni(obj: Object) -> bool:
     if obj["kind"] != "DaemonSet":
         return False
-    pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
-    paths = (str((volume.get("hostPath") or {}).get("path")) for volume in pod.get("volumes") or ())
+    try:
+        volumes = obj["spec"]["template"]["spec"]["volumes"]
+        paths = [str((volume.get("hostPath") or {}).get("path")) for volume in volumes]
+    except (AttributeError, KeyError, TypeError):  # It has no volumes, or its record was edited.
+        return False
     return any(path.rstrip("/") == _CNI_CONFIG_DIRECTORY for path in paths)

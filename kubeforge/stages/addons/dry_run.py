@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Collection, Sequence
 
+import msgspec
+
 from control_plane.api import errors as api_errors
-from control_plane.api.resources import NAMESPACES
+from control_plane.api.meta import Object
+from control_plane.api.resources import NAMESPACES, GroupVersionResource
 from control_plane.client import rest
 from kubeforge.dev.check import documents
 from kubeforge.stages.addons import (
@@ -18,6 +20,7 @@ from kubeforge.stages.addons import (
     manifest_rollout,
     objects,
     pruning,
+    release_guard,
     release_secrets,
     server_side_apply,
     sources,
@@ -30,14 +33,32 @@ async def objects_to_await(
     discovery: kinds.DiscoveryCache, release: release_secrets.Release, namespace: str
 ) -> list[waiting.WatchedObject]:
     """Return the release's objects that have a readiness check."""
-    result = []
-    for obj in release.manifests:
-        if health.has_readiness_check(obj):
-            resource = await discovery.resource_for(obj)
-            result.append(
-                (resource, objects.object_key(objects.normalize_for_apply(obj, resource, namespace)))
-            )
-    return result
+    manifests = filter(health.has_readiness_check, release.manifests)
+    return [
+        (resource, key) for resource, key, _ in await release_guard.locate(discovery, manifests, namespace)
+    ]
+
+
+async def check_upgrade(
+    api: rest.Client,
+    discovery: kinds.DiscoveryCache,
+    helm: helm_commands.Helm,
+    addon: sources.Addon,
+    record: applied_records.AppliedRecord,
+) -> None:
+    """Check that Helm may upgrade a release. Raises: release_guard.UntrustedRelease."""
+    namespace = addon.settings.namespace or "default"
+    record = msgspec.structs.replace(record, namespace=namespace)
+    try:
+        await release_guard.check(api, discovery, record)
+    except release_guard.UntrustedRelease as untrusted:
+        # One of the chart's own objects may have lost Helm's annotations. Rendering reads no record.
+        try:
+            manifests = await helm.render_chart(addon, namespace, new=True)
+        except helm_commands.HelmError:
+            raise untrusted from None
+        rendered = {key for _, key, _ in await release_guard.locate(discovery, manifests, namespace)}
+        await release_guard.check(api, discovery, record, rendered=rendered)
 
 
 async def plan_changes(
@@ -146,11 +167,36 @@ async def _plan_chart(
     release = objects.Key("helm.sh", "Release", namespace, addon.name)
     action = "upgrade" if history else "install"
     try:
+        await check_upgrade(api, discovery, helm, addon, old_record)
         rendered_chart = await helm.render_chart(addon, namespace, new=not history)
+    except release_guard.UntrustedRelease as error:
+        return [_skipped(release, error)]
     except helm_commands.HelmError as error:
         return [server_side_apply.Change(action=action, key=release, diff=f"! {error}")]
     object_changes = await preview_changes(api, discovery, rendered_chart, namespace)
+    if history:
+        rendered = {key for _, key, _ in await release_guard.locate(discovery, rendered_chart, namespace)}
+        old_objects = await release_guard.locate(discovery, history[-1].manifests, namespace)
+        object_changes += await _plan_deletions(
+            api, [item for item in old_objects if item[1] not in rendered]
+        )
     return [server_side_apply.Change(action=action, key=release, diff=f"@ {reason}"), *object_changes]
+
+
+def _skipped(release: objects.Key, error: release_guard.UntrustedRelease) -> server_side_apply.Change:
+    return server_side_apply.Change(action="skip", key=release, diff=f"! {error.message}")
+
+
+async def _plan_deletions(
+    api: rest.Client, located: Sequence[tuple[GroupVersionResource, objects.Key, Object]]
+) -> list[server_side_apply.Change]:
+    """Return the deletions of those of a release's objects that exist and are not kept."""
+    return [
+        server_side_apply.Change(action="delete", key=key)
+        for resource, key, _ in located
+        if (live := await server_side_apply.get_live_object(api, resource, key))
+        and not release_guard.is_kept(live)
+    ]
 
 
 async def _plan_removal(
@@ -163,14 +209,13 @@ async def _plan_removal(
     namespace = record.namespace or "default"
     if record.chart and (history := await release_secrets.list_revisions(api, record.name, namespace)):
         key = objects.Key("helm.sh", "Release", namespace, record.name)
-        result.append(server_side_apply.Change(action="uninstall", key=key))
-        for obj in history[0].manifests:
-            with contextlib.suppress(kinds.UnknownKind):  # deleted along with its CRD
-                deleted_keys.append(
-                    objects.object_key(
-                        objects.normalize_for_apply(obj, await discovery.resource_for(obj), namespace)
-                    )
-                )
+        try:
+            await release_guard.check(api, discovery, record, uninstalls=True)
+        except release_guard.UntrustedRelease as error:
+            return [_skipped(key, error)]
+        located = await release_guard.locate(discovery, history[0].manifests, namespace)
+        result = [server_side_apply.Change(action="uninstall", key=key), *await _plan_deletions(api, located)]
+        deleted_keys = [key for _, key, _ in located]
     stale_keys = [key for key in record.objects if key not in retained_keys]
     return result + [
         _removal_to_change(removal)

@@ -12,7 +12,7 @@ import msgspec
 
 from control_plane import KUBERNETES_VERSION
 from control_plane.api.meta import Object
-from kubeforge import child_processes, errors
+from kubeforge import child_processes, errors, helm_records
 from kubeforge.stages.addons import release_secrets, sources
 
 _TERMINATION_GRACE_SECONDS = 20.0
@@ -39,14 +39,18 @@ class Helm:
         }
         self._helm_version = (0, 0)
 
-    async def install(self, addon: sources.Addon, namespace: str) -> None:
-        """Install or upgrade. Raises: HelmError."""
+    async def install(self, addon: sources.Addon, namespace: str) -> helm_records.Record:
+        """Install or upgrade, and return the record that Helm wrote. Raises: HelmError."""
         settings = addon.settings
         wait_flags = ["--wait", "--wait-for-jobs"] if settings.wait else []
         seconds = f"--timeout={settings.timeout.total_seconds():.0f}s"
-        await self._run_helm_upgrade(
-            addon, namespace, [seconds, *wait_flags, *await self._force_conflict_flags()]
+        output = await self._run_helm_upgrade(
+            addon, namespace, [seconds, "--output=json", *wait_flags, *await self._force_conflict_flags()]
         )
+        try:
+            return helm_records.decode(output.strip().rpartition(b"\n")[2])  # after messages about downloads
+        except helm_records.Malformed as error:
+            raise HelmError(f"its output cannot be read, because {error}") from error
 
     async def render_chart(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
         """Return the objects that the chart would render. Raises: HelmError."""
@@ -100,8 +104,15 @@ class Helm:
     async def _run_helm_upgrade(
         self, addon: sources.Addon, namespace: str, extra_args: Sequence[str]
     ) -> bytes:
-        arguments = ["upgrade", "--install", addon.name, *_chart_arguments(addon, namespace), *extra_args]
-        return await self._run_helm(arguments, addon.values)
+        # Without any values, Helm would reuse those in the last record, which the namespace's users can edit.
+        arguments = [
+            "upgrade",
+            "--install",
+            "--reset-values",
+            addon.name,
+            *_chart_arguments(addon, namespace),
+        ]
+        return await self._run_helm([*arguments, *extra_args], addon.values)
 
     async def _force_conflict_flags(self) -> list[str]:
         """Return the flags that make Helm 4 overwrite conflicting fields, as Helm 3 does."""

@@ -36,6 +36,12 @@ class DiscoveryCache:
             raise UnknownKind(api_version, kind)
         return resources[kind]
 
+    async def resource_ignoring_case(self, obj: Object) -> GroupVersionResource | None:
+        """Return the resource that Helm would use, which also accepts a kind in lowercase."""
+        resources = await self._discover_version(str(obj["apiVersion"]))
+        matches = (resource for kind, resource in resources.items() if kind.lower() == obj["kind"])
+        return resources.get(obj["kind"]) or next(matches, None)
+
     async def resource_for_group_kind(self, group: str, kind: str) -> GroupVersionResource | None:
         """Return a kind's resource, in the preferred version if possible, or None if it is not served."""
         if not group:

@@ -7,19 +7,24 @@ with the release as JSON, compressed, in base64.
 from __future__ import annotations
 
 import base64
+import functools
 import gzip
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from control_plane.api import yamltext
-from control_plane.api.meta import Object
+from control_plane.api.meta import Object, key_of, labels_of, name_of, namespace_of
 from control_plane.api.resources import SECRETS
 from control_plane.client import rest
+from kubeforge import helm_records
 from kubeforge.dev.check import list_items
 
+_MAX_MALFORMED = 10
+"""How many malformed records of one release are read, because each may take seconds."""
 
-class Release(msgspec.Struct, frozen=True):
+
+class Release(msgspec.Struct, frozen=True, dict=True):
     """One revision; `status` is `deployed`, `failed`, `pending-upgrade` and so on."""
 
     revision: int
@@ -27,9 +32,16 @@ class Release(msgspec.Struct, frozen=True):
     secret: Object
 
     @property
+    def record(self) -> helm_records.Record:
+        """Raises: helm_records.Malformed."""
+        return helm_records.decode(_unpack(self.secret))
+
+    @functools.cached_property
     def manifests(self) -> list[Object]:
-        """The objects that the chart was rendered to, without hooks."""
-        return parse(str(_decode_release(self.secret).get("manifest") or ""))
+        """The objects that the chart was rendered to, without hooks. Raises: helm_records.Malformed."""
+        return [
+            obj for obj in helm_records.parse_objects(self.record.manifest) if obj["metadata"].get("name")
+        ]
 
     @property
     def is_pending(self) -> bool:
@@ -37,7 +49,7 @@ class Release(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> list[Object]:
-    """Parse the objects in a multi-document YAML text, with lists expanded. Raises: ValueError.
+    """Parse the objects that Helm has rendered, with lists expanded. Raises: ValueError.
 
     What has no type or name cannot be looked up, and is left to Helm.
     """
@@ -53,17 +65,53 @@ def parse(text: str) -> list[Object]:
     ]
 
 
-async def list_revisions(api: rest.Client, name: str, namespace: str) -> list[Release]:
-    """Return the revisions, newest first. Superseded ones are skipped, as each can be a megabyte."""
+def read(secret: Object) -> Release:
+    """Return the revision in a Secret. Raises: helm_records.Malformed.
+
+    Helm finds a record by its labels, but then believes its content, even about the namespace to install in.
+    """
+    labels, record = labels_of(secret), helm_records.decode(_unpack(secret))
+    if (record.name, record.namespace, str(record.version), name_of(secret)) != (
+        labels.get("name"),
+        namespace_of(secret),
+        labels.get("version"),
+        f"sh.helm.release.v1.{record.name}.v{record.version}",
+    ):
+        raise helm_records.Malformed("its name, namespace or version is not that of its Secret")
+    return Release(record.version, labels.get("status", "unknown"), secret)
+
+
+async def list_revisions(
+    api: rest.Client, name: str, namespace: str, warn: Callable[[str], None] = lambda message: None
+) -> list[Release]:
+    """Return the newest readable revision, and the last deployed one if that is older.
+
+    Malformed records are skipped with a warning. Superseded ones are not fetched, as each can be a megabyte.
+    """
     selector = f"owner=helm,name={name},status!=superseded"
     secrets = (await api.list(SECRETS, namespace, label_selector=selector)).items
-    releases = [
-        Release(
-            int(secret["metadata"]["labels"]["version"]), str(secret["metadata"]["labels"]["status"]), secret
-        )
-        for secret in secrets
-    ]
-    return sorted(releases, key=lambda release: -release.revision)
+    releases: list[Release] = []
+    failures = 0
+    for secret in sorted(secrets, key=_version_label, reverse=True):
+        if releases and labels_of(secret).get("status") != "deployed":
+            continue
+        try:
+            release = read(secret)
+            _ = release.manifests  # Callers can rely on them.
+        except helm_records.Malformed as error:
+            warn(f"Secret {key_of(secret)} is ignored, because {error}")
+            if (failures := failures + 1) >= _MAX_MALFORMED:
+                break
+            continue
+        releases.append(release)
+        if release.status == "deployed":
+            break
+    return releases
+
+
+def _version_label(secret: Object) -> int:
+    version = labels_of(secret).get("version", "")
+    return int(version) if version.isdecimal() else 0
 
 
 def deployed_revision(revisions: Sequence[Release]) -> Release | None:
@@ -73,8 +121,13 @@ def deployed_revision(revisions: Sequence[Release]) -> Release | None:
 
 async def mark_failed(api: rest.Client, release: Release) -> None:
     """Mark an abandoned pending revision as failed, because it would block Helm forever."""
-    content = _decode_release(release.secret)
-    content["info"] = {**content["info"], "status": "failed", "description": "interrupted"}
+    content = msgspec.json.decode(_unpack(release.secret), type=dict[str, msgspec.Raw])
+    try:
+        info = msgspec.json.decode(content.get("info", b"{}"), type=dict[str, msgspec.Raw])
+    except msgspec.ValidationError:
+        info = {}
+    failure = {"status": "failed", "description": "interrupted"}
+    content["info"] = msgspec.Raw(msgspec.json.encode({**info, **failure}))
     packed_release = base64.b64encode(gzip.compress(msgspec.json.encode(content)))
     metadata = release.secret["metadata"]
     secret = {
@@ -85,9 +138,5 @@ async def mark_failed(api: rest.Client, release: Release) -> None:
     await api.update(SECRETS, secret)
 
 
-def _decode_release(secret: Object) -> Object:
-    packed_data = base64.b64decode(base64.b64decode(secret["data"]["release"]))
-    content: Object = msgspec.json.decode(
-        gzip.decompress(packed_data) if packed_data[:2] == b"\x1f\x8b" else packed_data
-    )
-    return content
+def _unpack(secret: Object) -> bytes:
+    return helm_records.unpack(base64.b64decode((secret.get("data") or {}).get("release") or ""))

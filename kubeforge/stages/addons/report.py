@@ -139,9 +139,10 @@ async def _recorded_addon_status(
     ]
     if record.chart:
         namespace = record.namespace or "default"
-        history = await release_secrets.list_revisions(api, record.name, namespace)
+        ignored: list[str] = []
+        history = await release_secrets.list_revisions(api, record.name, namespace, ignored.append)
         if release_secrets.deployed_revision(history) is None:
-            problem = f"its release is {history[0].status if history else 'gone'}"
+            problem = "; ".join([f"its release is {history[0].status if history else 'gone'}", *ignored[:1]])
         watched_objects += (
             await dry_run.objects_to_await(served_kinds, history[0], namespace) if history else []
         )

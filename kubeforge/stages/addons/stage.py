@@ -27,6 +27,7 @@ from kubeforge.stages.addons import (
     manifest_rollout,
     objects,
     pruning,
+    release_guard,
     release_secrets,
     server_side_apply,
     sources,
@@ -134,11 +135,14 @@ class _AddonReconciler:
         self._owned_keys = {key for record in records.values() for key in record.objects}
         configured_names = {addon.name for addon in self._addons}
         applied_records: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
+        skipped: dict[str, release_guard.UntrustedRelease] = {}
         for position, listed_addon in enumerate(self._addons):
             addon = await cni_placement.keep_in_place(self._api, listed_addon, records.get(listed_addon.name))
             self._warnings += [f"add-on {addon.name}: {warning}" for warning in addon.warnings]
             try:
                 applied_records.append(await self._apply_addon(addon, position, records.get(addon.name)))
+            except release_guard.UntrustedRelease as error:
+                skipped[addon.name] = error
             except errors.VerifyError as error:
                 if not addon.warnings:
                     raise
@@ -148,7 +152,7 @@ class _AddonReconciler:
                 ) from error
         # Prune last, because objects may have moved between add-ons.
         retained_keys = [key for _, new_record in applied_records for key in new_record.objects]
-        untouched_names = (records.keys() & set(kept)) - configured_names
+        untouched_names = records.keys() & ((set(kept) - configured_names) | skipped.keys())
         retained_keys += [key for name in untouched_names for key in records[name].objects]
         for stored_record, new_record in applied_records:
             await self._prune_objects(
@@ -157,8 +161,14 @@ class _AddonReconciler:
             if new_record != stored_record:
                 await notes.write(self._api, new_record)
         for name in reversed([name for name in records if name not in configured_names | untouched_names]):
-            await self._uninstall_addon(records[name], retained_keys)
-            await notes.delete_record(self._api, name)
+            try:
+                await self._uninstall_addon(records[name], retained_keys)
+            except release_guard.UntrustedRelease as error:
+                skipped[name] = error
+            else:
+                await notes.delete_record(self._api, name)
+        if problems := list(skipped.values()):
+            raise errors.VerifyError("\n".join(error.message for error in problems), hint=problems[0].hint)
         return Result(changes=tuple(self._changes), notes=tuple(self._warnings))
 
     async def _apply_addon(
@@ -233,7 +243,12 @@ class _AddonReconciler:
         self, addon: sources.Addon, record: notes.AppliedRecord, report: Callable[[str], None]
     ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
-        revisions = await release_secrets.list_revisions(self._api, addon.name, namespace)
+        revisions = await release_secrets.list_revisions(
+            self._api,
+            addon.name,
+            namespace,
+            lambda text: self._warnings.append(f"add-on {addon.name}: {text}"),
+        )
         if revisions and revisions[0].is_pending:
             if not record.unfinished:
                 command = (
@@ -254,6 +269,7 @@ class _AddonReconciler:
         )
         if not reason:
             return record
+        await dry_run.check_upgrade(self._api, self._discovery_cache, self._helm, addon, record)
         report(f"helm {'upgrade' if revisions else 'install'}: {reason}")
         record = msgspec.structs.replace(record, unfinished=True, chart=addon.settings.chart.name)
         await notes.write(self._api, record)
@@ -262,7 +278,7 @@ class _AddonReconciler:
                 self._report_helm_progress(addon, namespace, report), name=f"watch {addon.name}"
             )
             try:
-                await self._helm.install(addon, namespace)
+                installed = await self._helm.install(addon, namespace)
                 problem = None
             except helm_commands.HelmError as error:
                 problem = error
@@ -275,15 +291,16 @@ class _AddonReconciler:
             suffix = f"; {waiting.progress_summary(unready_objects)}" if unready_objects else ""
             raise helm_commands.to_verify_error(addon, problem, suffix) from problem
         self._discovery_cache.invalidate()
-        latest_release = (await release_secrets.list_revisions(self._api, addon.name, namespace))[0]
         release = objects.Key("helm.sh", "Release", namespace, addon.name)
         self._changes.append(
-            server_side_apply.Change(
-                action="update" if latest_release.revision > 1 else "create", key=release
-            )
+            server_side_apply.Change(action="update" if installed.version > 1 else "create", key=release)
         )
         return msgspec.structs.replace(
-            record, unfinished=False, digest=addon.digest, revision=latest_release.revision
+            record,
+            unfinished=False,
+            digest=addon.digest,
+            revision=installed.version,
+            uninstall_hooks=tuple(release_guard.uninstall_hooks(installed)),
         )
 
     async def _report_helm_progress(
@@ -311,6 +328,7 @@ class _AddonReconciler:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if record.chart:
             namespace = record.namespace or "default"
+            await release_guard.check(self._api, self._discovery_cache, record, uninstalls=True)
             if await release_secrets.list_revisions(self._api, record.name, namespace):
                 self._report_progress(record.name, "helm uninstall")
                 try:

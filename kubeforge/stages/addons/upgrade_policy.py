@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import helm_records
 from kubeforge.stages.addons import (
     applied_records,
     kinds,
     manifest_rollout,
     objects,
+    release_guard,
     release_secrets,
     server_side_apply,
     sources,
@@ -44,6 +46,11 @@ async def upgrade_reason(
         return "the chart or its values changed"
     if record.revision != release.revision:
         return f"revision {release.revision} was not installed by KubeForge"
+    try:
+        if await release_guard.unverified_hook(served_kinds, release, record):
+            return "KubeForge has no checksum of its uninstall hooks"
+    except helm_records.Malformed:
+        return "its uninstall hooks cannot be read"
     drift = await preview_changes(api, served_kinds, release.manifests, record.namespace, settled=True)
     return f"{drift[0].key} was {'deleted' if drift[0].action == 'create' else 'changed'}" if drift else ""
 
@@ -67,7 +74,10 @@ async def preview_changes(
             resource = await served_kinds.resource_for(obj)
         except kinds.UnknownKind:
             return server_side_apply.Change(action="create", key=objects.object_key(obj))
-        normalized_obj = objects.normalize_for_apply(obj, resource, namespace)
+        try:
+            normalized_obj = objects.normalize_for_apply(obj, resource, namespace)
+        except TypeError:  # An edited record can have anything as a Secret's data.
+            return None
         try:
             change = await server_side_apply.apply(
                 api, resource, normalized_obj, settled=settled, dry_run=True

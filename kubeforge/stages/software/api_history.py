@@ -5,24 +5,20 @@
 
 from __future__ import annotations
 
-import base64
 import functools
 import json
 import re
-import zlib
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-import yaml
 
 from control_plane.api import meta, schema
+from kubeforge import helm_records
 
 FILE = Path(__file__).with_suffix(".json")
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-_MAX_RELEASE_BYTES = 64 * 2**20
-_DOCUMENT_SEPARATOR = re.compile(r"^---.*$", re.MULTILINE)
 
 
 class Api(NamedTuple):
@@ -96,27 +92,13 @@ def apis_in_helm_release(record: bytes, apis: Collection[Api]) -> set[Api]:
 
     Raises: ValueError if the record cannot be read.
     """
-    try:
-        content = base64.b64decode(record)
-        if content.startswith(b"\x1f\x8b"):
-            content = zlib.decompressobj(wbits=31).decompress(content, _MAX_RELEASE_BYTES)
-        release = json.loads(content)
-        manifests = [release.get("manifest", ""), *(hook["manifest"] for hook in release.get("hooks") or ())]
-        versions = {api.api_version for api in apis}
-        documents = [
-            yaml.safe_load(text)
-            for manifest in manifests
-            for text in _DOCUMENT_SEPARATOR.split(manifest)
-            if any(version in text for version in versions)
-        ]
-        objects = [item for document in documents if document for item in (document, *_list_items(document))]
-        return {Api(str(item.get("apiVersion")), str(item.get("kind"))) for item in objects} & set(apis)
-    except (zlib.error, yaml.YAMLError, AttributeError, KeyError, TypeError, RecursionError) as error:
-        raise ValueError("it is not in Helm 3's format") from error
-
-
-def _list_items(document: meta.Object) -> list[meta.Object]:
-    return list(document.get("items") or ()) if str(document.get("kind")).endswith("List") else []
+    release = helm_records.decode(helm_records.unpack(record))
+    manifests = [release.manifest, *(hook.manifest for hook in release.hooks or ())]
+    versions = {api.api_version for api in apis}
+    objects = helm_records.parse_objects(
+        *(text for text in manifests if any(version in text for version in versions))
+    )
+    return {Api(obj["apiVersion"], obj["kind"]) for obj in objects} & set(apis)
 
 
 def _definition_of(api: Api) -> str:

@@ -68,7 +68,7 @@ def helm_record(**release):
     ("release", "is_found"),
     [
         ({"manifest": "---\n# empty\n--- \napiVersion: 'batch/v1beta1'\nkind: CronJob\n"}, True),
-        ({"hooks": [{"manifest": "{apiVersion: batch/v1beta1, kind: CronJob}"}]}, True),
+        ({"hooks": [{"manifest": "{apiVersion: batch/v1beta1, kind: CronJob}", "events": []}]}, True),
         ({"manifest": "kind: List\nitems: [{apiVersion: batch/v1beta1, kind: CronJob}]"}, True),
         ({"manifest": "apiVersion: batch/v1\nkind: CronJob # was batch/v1beta1"}, False),
     ],

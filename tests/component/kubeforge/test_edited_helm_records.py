@@ -1,0 +1,103 @@
+"""A namespace's users can edit a Helm add-on's records, which must affect nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import gzip
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from control_plane.api.resources import SECRETS
+from kubeforge import errors
+from kubeforge.dev import launch
+from kubeforge.stages.addons import applied_records, report
+from kubeforge.stages.builtin_objects import admin_client
+from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
+
+SHOP = {"name": "shop", "namespace": "default", "chart": {"name": "./chart"}}
+ROLE = "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole\nmetadata: {name: %s}\n"
+HOOK = ROLE % "cleanup, annotations: {helm.sh/hook: pre-delete}"
+
+
+@pytest.fixture(params=["helm-3.12", "helm-4.3"])
+def site(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[InventoryDirectory]:
+    with launch.start(launch.Options(nodes=0)) as cluster:
+        add_program = program_directory(tmp_path, monkeypatch)
+        add_program("helm", request.param)
+        add_program("kubectl", "kubectl-1.37")
+        site = InventoryDirectory(tmp_path, cluster.kubeconfig)
+        site.write("chart/Chart.yaml", {"apiVersion": "v2", "name": "shop", "version": "1.0.0"})
+        site.write("chart/templates/all.yaml", ROLE % '{{ .Values.role | default "shop" }}', HOOK)
+        site.up(SHOP)
+        yield site
+
+
+def call(site: InventoryDirectory, work: Callable[..., Any]) -> Any:
+    async def run() -> Any:
+        async with admin_client.client(site.state) as api:
+            return await work(api)
+
+    return asyncio.run(run())
+
+
+def edit(site: InventoryDirectory, revision: int, **fields: Any) -> dict[str, Any]:
+    """Replace fields of a record, and return the old record."""
+    secret = call(site, lambda api: api.get(SECRETS, f"sh.helm.release.v1.shop.v{revision}", "default"))
+    old = json.loads(gzip.decompress(base64.b64decode(base64.b64decode(secret["data"]["release"]))))
+    packed = base64.b64encode(base64.b64encode(gzip.compress(json.dumps(old | fields).encode())))
+    call(site, lambda api: api.update(SECRETS, secret | {"data": {"release": packed.decode()}}))
+    return dict(old)
+
+
+def test_edited_helm_record_affects_no_other_object_or_addon(site: InventoryDirectory) -> None:
+    site.run("kubectl", "create", "clusterrole", "victim", "--verb=get", "--resource=pods")
+    other = {"name": "other", "manifests": [site.write("other.yaml", ROLE % "other")]}
+    changed = {**SHOP, "chart": {"name": "./chart", "values": {"a": 1}}}
+    hook = {"name": "a", "kind": "ClusterRole", "manifest": ROLE % "evil", "events": ["pre-delete"]}
+    for fields, addons in (
+        ({"manifest": ROLE % "victim"}, (changed, other)),
+        ({"manifest": (ROLE % "victim").replace("ClusterRole", "clusterrole")}, (other,)),
+        ({"namespace": "kube-system"}, (changed, other)),
+        ({"manifest": "["}, (changed, other)),
+        ({"hooks": [hook]}, (other,)),
+    ):
+        original = edit(site, 1, **fields)
+        assert "shop: skip Release default/shop" in site.plan(*addons)
+        with pytest.raises(errors.VerifyError, match=r"shop is skipped.*sh.helm.release.v1.shop.v1"):
+            site.up(*addons)
+        edit(site, 1, **original)
+    names = {role["metadata"]["name"] for role in site.get("clusterroles")["items"]}
+    assert names & {"victim", "other", "shop", "evil"} == {"victim", "other", "shop"}
+
+    edit(site, 1, config={"role": "evil"})
+    site.run("kubectl", "delete", "clusterrole", "shop")
+    site.up(SHOP)
+    assert site.get("clusterrole", "shop")
+
+    site.run("kubectl", "create", "secret", "generic", "note")
+    site.run("kubectl", "label", "secret", "note", "owner=helm", "name=shop", "version=9")
+    assert "Secret default/note is ignored" in site.up(SHOP)[1][0]
+    assert not call(site, lambda api: report.addon_statuses(api, site.inventory(SHOP)))[-1].problem
+
+
+def test_cluster_scoped_objects_and_hooks_of_an_older_release_keep_working(site: InventoryDirectory) -> None:
+    record = call(site, applied_records.read)["shop"]
+    call(site, lambda api: applied_records.write(api, msgspec.structs.replace(record, uninstall_hooks=())))
+    site.run("kubectl", "annotate", "clusterrole", "shop", "meta.helm.sh/release-name-")
+    assert site.up(SHOP)[0] == ["update Release default/shop"]
+    assert site.plan(SHOP) == {}
+
+    renamed = {**SHOP, "chart": {"name": "./chart", "values": {"role": "renamed"}}}
+    assert "shop: delete ClusterRole shop" in site.plan(renamed)
+    site.up(renamed)
+    assert "shop: delete ClusterRole renamed" in site.plan()
+    assert site.up()[0] == ["delete Release default/shop"]
+    assert site.get("clusterrole", "cleanup")
