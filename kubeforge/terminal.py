@@ -23,6 +23,11 @@ def escape(text: str) -> str:
     return _UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", text.replace("\r\n", "\n"))
 
 
+def escape_json_values(document: str) -> str:
+    """Make the escape sequences part of a JSON document's strings, so that whoever displays them is safe."""
+    return _UNSAFE.sub(lambda match: f"\\\\u{ord(match[0]):04x}", document)
+
+
 def escape_line(text: str) -> str:
     """Like `escape`, for text that must stay on one line."""
     return escape(text).replace("\n", "\\n")

@@ -243,7 +243,10 @@ def _renew_dependents_of_rotation(
             f"{message} Copies of the old admin.conf no longer work." if rotation.ca_name == "ca" else message
         )
     if isinstance(rotation, rings.ServiceAccountKeyRotation):
-        asyncio.run(_run_with_api_client(inventory, state, credential_renewal.renew_token_secrets))
+        renew = functools.partial(
+            credential_renewal.renew_token_secrets, warn=lambda text: view.note(f"warning: {text}")
+        )
+        asyncio.run(_run_with_api_client(inventory, state, renew))
         connected_inventory = provisioning.with_connections(inventory, state)
         credential_renewal.renew_pod_tokens(connected_inventory, state, rotation.load_old_key(), view.step)
         user_names = asyncio.run(_run_with_api_client(inventory, state, _revoke_credentials))

@@ -10,6 +10,7 @@ import json
 import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent import futures
+from http import HTTPStatus
 from typing import TypeVar
 
 import msgspec
@@ -17,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from control_plane.api import errors as api_errors
-from control_plane.api import resources
+from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
@@ -101,26 +102,33 @@ async def _rewrite_resource(api: rest.Client, resource: resources.GroupVersionRe
         if not (token := page.continue_token):
             break
     for obj in objects:
-        await _update_with_retry(api, resource, obj, lambda current_obj: current_obj)
+        try:
+            await _update_with_retry(api, resource, obj, lambda current_obj: current_obj)
+        except api_errors.StatusError as error:
+            if not api_errors.is_conflict(error):  # Whoever else has written it used the current key too.
+                raise
     return len(objects)
 
 
-async def renew_token_secrets(api: rest.Client) -> int:
+async def renew_token_secrets(api: rest.Client, warn: Callable[[str], None] = lambda message: None) -> int:
     """Clear legacy service account token Secrets, so that the controller manager reissues them.
+
+    One that cannot be changed is skipped, or its owner could keep the old key trusted.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
     secrets = (await api.list(resources.SECRETS, field_selector=_TOKEN_SECRETS)).items
     for secret in secrets:
-        await _update_with_retry(
-            api,
-            resources.SECRETS,
-            secret,
-            lambda current_obj: {
-                **current_obj,
-                "data": {k: v for k, v in current_obj["data"].items() if k != "token"},
-            },
-        )
+        if not (secret.get("data") or {}).get("token"):
+            continue
+        key = meta.key_of(secret)
+        try:
+            await api.patch(resources.SECRETS, key.name, {"data": {"token": None}}, key.namespace)
+        except api_errors.StatusError as error:
+            if error.code == HTTPStatus.UNPROCESSABLE_ENTITY:
+                warn(f"the token in Secret {key} stops working, so recreate that Secret: {error.message}")
+            elif not api_errors.is_not_found(error):
+                raise
     return len(secrets)
 
 

@@ -41,11 +41,12 @@ _STOP_SANDBOXES = """
 import asyncio, sys
 from control_plane.node.kubelet.cri.client import RuntimeClient
 
-async def main(endpoint, *uids):
+async def main(endpoint, *keys):
     client = RuntimeClient(endpoint)
     try:
-        for uid in uids:
-            for sandbox in await client.list_pod_sandboxes({"io.kubernetes.pod.uid": uid}):
+        for namespace, name in (key.split("/") for key in keys):
+            labels = {"io.kubernetes.pod.namespace": namespace, "io.kubernetes.pod.name": name}
+            for sandbox in await client.list_pod_sandboxes(labels):
                 await client.stop_pod_sandbox(sandbox.id)
     finally:
         await client.close()
@@ -150,12 +151,13 @@ def restart_static_pods(
     """
     if not pods:
         return
-    uids = sorted({meta.annotations_of(pod)["kubernetes.io/config.mirror"] for pod in pods})
+    # Any pod can claim to be a mirror pod, with another pod's UID in its annotation. Its name is its own.
+    keys = sorted({str(meta.key_of(pod)) for pod in pods})
     endpoint = inventory.settings.container_runtime.endpoint or runtimes.CONTAINERD
     machine = machine_of(inventory, node_name)
     with ssh.connect(machine, state.known_hosts) as client:
         ssh.run_as_root(
-            client, machine, shlex.join([cri.PYTHON, "-I", "-c", _STOP_SANDBOXES, endpoint, *uids])
+            client, machine, shlex.join([cri.PYTHON, "-I", "-c", _STOP_SANDBOXES, endpoint, *keys])
         )
 
 

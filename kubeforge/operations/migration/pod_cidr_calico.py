@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta
+from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, GroupVersionResource
 from control_plane.client import rest
@@ -139,9 +139,10 @@ def _tunnel_users(nodes: Sequence[Object], pool: Object) -> list[str]:
         meta.name_of(node)
         for node in nodes
         if any(
-            ipaddress.ip_interface(text).ip in _cidr(pool)
+            address in _cidr(pool)
             for text in map(meta.annotations_of(node).get, _TUNNEL_ANNOTATIONS)
             if text
+            and (address := validation_names.parse_ip(text.partition("/")[0]))  # A kubelet can set it.
         )
     ]
 

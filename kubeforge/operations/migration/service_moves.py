@@ -9,12 +9,14 @@ restored with the administrator's permissions.
 from __future__ import annotations
 
 import asyncio
+import base64
 import copy
 import hashlib
 import hmac
 import ipaddress
 import itertools
 import json
+import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from http import HTTPStatus
 
@@ -34,6 +36,8 @@ SAVED_ANNOTATION = "kubeforge.io/service-before-move"
 ALIAS_LABEL = "kubeforge.io/old-cluster-ip"
 API_SERVICE, DNS_SERVICE = meta.ObjectKey("default", "kubernetes"), meta.ObjectKey("kube-system", "kube-dns")
 STALL_SECONDS = 60.0
+_MAX_ANNOTATIONS_BYTES = 256 * 1024
+"""The API's limit for all annotations of an object."""
 _SERVICE_NAME_LABEL = "kubernetes.io/service-name"
 _ALIAS_FIELDS = (
     *("selector", "publishNotReadyAddresses"),
@@ -48,6 +52,10 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True):
     managed_fields: list[Object]
     earlier_ips: list[str]
     pinned_external_ips: list[str]
+
+
+class _TooLarge(Exception):
+    """A Service's spec does not fit into its annotations."""
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +86,22 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         value = meta.annotations_of(service).get(SAVED_ANNOTATION, "")
         text = value.partition(" ")[2]
         is_ours = text and hmac.compare_digest(value.encode(), self.sign(service, text).encode())
-        return msgspec.json.decode(text, type=_Saved) if is_ours else None
+        if not is_ours:
+            return None
+        content = text if text.startswith("{") else zlib.decompress(base64.b64decode(text))
+        return msgspec.json.decode(content, type=_Saved)
+
+    def annotate(self, service: Object, annotations: Mapping[str, str], saved: _Saved) -> dict[str, str]:
+        """Add `saved` to the annotations, compressed only if necessary, as older releases cannot read that.
+
+        Raises: _TooLarge.
+        """
+        text = json.dumps(msgspec.to_builtins(saved))
+        for value in (text, base64.b64encode(zlib.compress(text.encode())).decode()):
+            result = {**annotations, SAVED_ANNOTATION: self.sign(service, value)}
+            if sum(len(f"{name}{item}".encode()) for name, item in result.items()) <= _MAX_ANNOTATIONS_BYTES:
+                return result
+        raise _TooLarge
 
     def _required_address(self, key: meta.ObjectKey, address: families.Address) -> families.Address | None:
         fixed = self.fixed.get(key)
@@ -140,9 +163,14 @@ async def move_services(
 
     Raises: errors.VerifyError.
     """
+    skipped: set[meta.ObjectKey] = set()
     for _ in range(10):
         services = (await api.list(SERVICES)).items
-        if not (outdated := [meta.key_of(service) for service in services if target.must_move(service)]):
+        if not (
+            outdated := [
+                key for key in map(meta.key_of, filter(target.must_move, services)) if key not in skipped
+            ]
+        ):
             for service in services:
                 if SAVED_ANNOTATION in meta.annotations_of(service):
                     reporter.note(
@@ -153,7 +181,8 @@ async def move_services(
         mover = _Mover(api, target, reporter.note, services, keeps_old_ips=keeps_old_ips)
         for number, key in enumerate(outdated, 1):
             reporter.step("", f"moving Service {key} ({number} of {len(outdated)})")
-            await mover.move(key)
+            if not await mover.move(key):
+                skipped.add(key)
     raise errors.VerifyError(
         f"Services keep getting addresses in {target.old}, such as {outdated[0]}",
         hint="remove clusterIP from their manifests, or pause what applies them, and run kubeforge up again",
@@ -196,16 +225,23 @@ class _Mover:
         self._api, self._target, self._note, self._keeps_old_ips = api, target, note, keeps_old_ips
         self._used = {address for service in services for address in cluster_ips(service["spec"])}
 
-    async def move(self, key: meta.ObjectKey) -> None:
+    async def move(self, key: meta.ObjectKey) -> bool:
+        """Move a Service, or return False if it has to be skipped. Raises: errors.VerifyError."""
         timeout, problem = ProgressTimeout(STALL_SECONDS, shortest_pause=0.05), ""
         while not timeout.is_expired:
             try:
                 service = await _get_service(self._api, key)
                 if service is None or not self._target.must_move(service):
-                    return
+                    return True
                 if not (problem := await self._advance(service)):
                     problem = "something keeps changing it back"
                     continue
+            except _TooLarge:
+                self._note(
+                    f"warning: Service {key} keeps its old address, which may stop working, because its "
+                    "annotations have no space left to save its spec; recreate it"
+                )
+                return False
             except rest.Unavailable as error:
                 problem = admin_client.failure_reason(error)
             except api_errors.StatusError as error:
@@ -264,9 +300,9 @@ class _Mover:
             earlier_ips=alias["spec"].get("clusterIPs", []) if alias else [],
             pinned_external_ips=pins,
         )
-        annotations[SAVED_ANNOTATION] = self._target.sign(service, json.dumps(msgspec.to_builtins(saved)))
         if pins:
             annotations[load_balancer_annotations.ADDRESSES] = ",".join(pins)
+        annotations = self._target.annotate(service, annotations, saved)
         # With its selector and ports, the Service keeps its EndpointSlices.
         spec = {
             "type": "ExternalName",

@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, node_addresses
+from control_plane.api import meta, node_addresses, validation_names
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
@@ -27,6 +27,8 @@ TIMEOUT_SECONDS = 600.0
 """Seconds allowed for draining all nodes."""
 POLL = 1.0
 _TOO_MANY_REQUESTS, _NOT_FOUND = 429, 404
+_POD_REFUSALS = ("more than one PodDisruptionBudget", "because it is being terminated")
+"""Errors that concern one pod or its namespace, and must not keep other pods from being evicted."""
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 
@@ -186,7 +188,7 @@ def needs_eviction(pod: Object) -> bool:
 
 
 async def _evict_pod(api: rest.Client, pod: Object) -> str:
-    """Request an eviction. Return why a PDB blocks it, or an empty string."""
+    """Request an eviction. Return what blocks it, or an empty string."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     eviction: Object = {
         "apiVersion": "policy/v1",
@@ -196,7 +198,8 @@ async def _evict_pod(api: rest.Client, pod: Object) -> str:
     try:
         await api.create(PODS, eviction, namespace, name=name, subresource="eviction")
     except api_errors.StatusError as error:
-        if error.code not in (_TOO_MANY_REQUESTS, _NOT_FOUND):
+        is_blocked = error.code == _TOO_MANY_REQUESTS or any(text in error.message for text in _POD_REFUSALS)
+        if not is_blocked and error.code != _NOT_FOUND:
             raise
         causes = (error.details or {}).get("causes") or ()
         message = " ".join(cause["message"] for cause in causes if cause.get("message"))
@@ -219,9 +222,19 @@ def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:
     except (rest.Unavailable, api_errors.StatusError):
         return {}
     by_name = {}
+    owners = {
+        address: member.name
+        for member in members.read(state).values()
+        for address in (member.address, member.host)
+    }
     for node in node_list:
         name = node["metadata"]["name"]
+        # A removal resets the machine at this address, and the kubelet can report any.
         address = next(iter(node_addresses.internal_ips(node)), "")
+        if (ip := validation_names.parse_ip(address)) and any(
+            owner != name and validation_names.parse_ip(known) == ip for known, owner in owners.items()
+        ):
+            address = name
         by_name[name] = members.Member(
             name=name,
             address=address,

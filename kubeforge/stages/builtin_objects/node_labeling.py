@@ -96,6 +96,6 @@ def _read_record(node: Object) -> _Record:
     """Return a Node's record. Without a valid one, only the labels that KubeForge patched are its own."""
     try:
         return msgspec.json.decode(annotations_of(node).get(RECORD_ANNOTATION, ""), type=_Record)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, RecursionError):
         patched = field_ownership.patched_fields(node).get("f:metadata", {}).get("f:labels", {})
         return _Record({key: value for key, value in labels_of(node).items() if f"f:{key}" in patched})

@@ -18,7 +18,7 @@ from control_plane.api.resources import EVENTS, NODES, PODS
 from control_plane.client import rest
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.services.cluster_autoscaler import messages
-from kubeforge import errors
+from kubeforge import errors, terminal
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
@@ -240,7 +240,8 @@ class Cluster:
         """
         key = (self.revision, int(time.time() // 30))
         if self._cached_snapshot[:2] != key:
-            self._cached_snapshot = (*key, msgspec.json.encode(self._build_snapshot(time.time())))
+            document = msgspec.json.encode(self._build_snapshot(time.time())).decode()
+            self._cached_snapshot = (*key, terminal.escape_json_values(document).encode())
         return self._cached_snapshot[2]
 
     def _build_snapshot(self, now: float) -> dict[str, Any]:

@@ -21,6 +21,8 @@ _ROLE = "node-role.kubernetes.io/"
 _STARTUP_GRACE_SECONDS = 30.0
 """Seconds that a pod may wait before it is flagged."""
 MAX_EVENTS = 500
+_MAX_AMOUNT = 2**63 - 1
+"""The API accepts quantities that no float can hold."""
 
 
 def to_unix_time(stamp: object) -> float:
@@ -39,7 +41,11 @@ def natural_sort_key(name: str) -> list[tuple[int, str]]:
 
 
 def parse_cores(text: Any) -> float:
-    return quantity.milli_value(text or 0) / 1000
+    return min(quantity.milli_value(text or 0), _MAX_AMOUNT) / 1000
+
+
+def _parse_bytes(text: Any) -> float:
+    return float(min(quantity.value(text or 0), _MAX_AMOUNT))
 
 
 def pod_requests(pod: Object) -> tuple[float, float]:
@@ -52,7 +58,7 @@ def pod_requests(pod: Object) -> tuple[float, float]:
 
     def container_requests(container: Object) -> tuple[float, float]:
         requests = (container.get("resources") or {}).get("requests") or {}
-        return parse_cores(requests.get("cpu")), float(quantity.value(requests.get("memory") or 0))
+        return parse_cores(requests.get("cpu")), _parse_bytes(requests.get("memory"))
 
     spec = pod["spec"]
     total = [
@@ -74,7 +80,7 @@ def pod_requests(pod: Object) -> tuple[float, float]:
                 for peak_amount, sidecar, right in zip(init_peak, sidecars, init_request, strict=True)
             ]
     overhead = spec.get("overhead") or {}
-    pod_overhead = (parse_cores(overhead.get("cpu")), float(quantity.value(overhead.get("memory") or 0)))
+    pod_overhead = (parse_cores(overhead.get("cpu")), _parse_bytes(overhead.get("memory")))
     cpu, memory = (
         max(init_amount, sidecar + main_amount) + overhead_amount
         for init_amount, sidecar, main_amount, overhead_amount in zip(
@@ -192,7 +198,7 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
             (entry["address"] for entry in status.get("addresses") or () if entry["type"] == "InternalIP"), ""
         ),
         "created": to_unix_time(obj["metadata"].get("creationTimestamp")),
-        "has": [parse_cores(allocatable.get("cpu")), float(quantity.value(allocatable.get("memory") or 0))],
+        "has": [parse_cores(allocatable.get("cpu")), _parse_bytes(allocatable.get("memory"))],
         "asked": [sum(row["asks"][index] for row in running_pods) for index in (0, 1)],
         "uses": list(usage) if usage else None,
         "pods": len(running_pods),
@@ -236,7 +242,7 @@ def parse_usage(response: Mapping[str, Any]) -> dict[str, tuple[float, float]]:
         key = f"{metadata['namespace']}/{metadata['name']}" if metadata.get("namespace") else metadata["name"]
         by_name[key] = (
             sum(parse_cores(usage_entry["usage"].get("cpu")) for usage_entry in parts),
-            float(sum(quantity.value(usage_entry["usage"].get("memory") or 0) for usage_entry in parts)),
+            sum(_parse_bytes(usage_entry["usage"].get("memory")) for usage_entry in parts),
         )
     return by_name
 

@@ -47,6 +47,10 @@ def test_json_is_escaped_and_keeps_its_values(capsys):
     assert printed.isascii() and json.loads(printed) == [HOSTILE, "\\\u202e"]
 
 
+def test_dashboard_gets_bidirectional_overrides_as_visible_text():
+    assert json.loads(terminal.escape_json_values('["a\u202e"]')) == [r"a\u202e"]
+
+
 def test_progress_is_escaped_and_a_step_cannot_add_lines():
     stream = io.StringIO()
     progress.PlainReporter(stream).step("w1", f"{HOSTILE}\nverify: done")
