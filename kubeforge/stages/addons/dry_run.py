@@ -207,13 +207,14 @@ async def _plan_removal(
 ) -> list[server_side_apply.Change]:
     result, deleted_keys = [], []
     namespace = record.namespace or "default"
-    if record.chart and (history := await release_secrets.list_revisions(api, record.name, namespace)):
+    if record.chart and await release_secrets.has_records(api, record.name, namespace):
         key = objects.Key("helm.sh", "Release", namespace, record.name)
         try:
             await release_guard.check(api, discovery, record, uninstalls=True)
         except release_guard.UntrustedRelease as error:
             return [_skipped(key, error)]
-        located = await release_guard.locate(discovery, history[0].manifests, namespace)
+        history = await release_secrets.list_revisions(api, record.name, namespace)
+        located = await release_guard.locate(discovery, history[0].manifests if history else (), namespace)
         result = [server_side_apply.Change(action="uninstall", key=key), *await _plan_deletions(api, located)]
         deleted_keys = [key for _, key, _ in located]
     stale_keys = [key for key in record.objects if key not in retained_keys]

@@ -109,6 +109,13 @@ async def list_revisions(
     return releases
 
 
+async def has_records(api: rest.Client, name: str, namespace: str) -> bool:
+    """Return whether a release has any record that is not superseded, readable or not."""
+    selector = f"owner=helm,name={name},status!=superseded"
+    secrets = (await api.list(SECRETS, namespace, label_selector=selector)).items
+    return any((secret.get("data") or {}).get("release") for secret in secrets)
+
+
 def _version_label(secret: Object) -> int:
     version = labels_of(secret).get("version", "")
     return int(version) if version.isdecimal() else 0

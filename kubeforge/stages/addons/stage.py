@@ -28,6 +28,7 @@ from kubeforge.stages.addons import (
     objects,
     pruning,
     release_guard,
+    release_lock,
     release_secrets,
     server_side_apply,
     sources,
@@ -269,8 +270,20 @@ class _AddonReconciler:
         )
         if not reason:
             return record
-        await dry_run.check_upgrade(self._api, self._discovery_cache, self._helm, addon, record)
-        report(f"helm {'upgrade' if revisions else 'install'}: {reason}")
+        async with self._lock_release(addon.name, namespace):
+            await dry_run.check_upgrade(self._api, self._discovery_cache, self._helm, addon, record)
+            report(f"helm {'upgrade' if revisions else 'install'}: {reason}")
+            return await self._install_release(addon, record, report)
+
+    def _lock_release(self, name: str, namespace: str) -> contextlib.AbstractAsyncContextManager[None]:
+        return release_lock.locked(
+            self._api, name, namespace, lambda text: self._warnings.append(f"add-on {name}: {text}")
+        )
+
+    async def _install_release(
+        self, addon: sources.Addon, record: notes.AppliedRecord, report: Callable[[str], None]
+    ) -> notes.AppliedRecord:
+        namespace = addon.settings.namespace or "default"
         record = msgspec.structs.replace(record, unfinished=True, chart=addon.settings.chart.name)
         await notes.write(self._api, record)
         async with asyncio.TaskGroup() as group:
@@ -328,11 +341,12 @@ class _AddonReconciler:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if record.chart:
             namespace = record.namespace or "default"
-            await release_guard.check(self._api, self._discovery_cache, record, uninstalls=True)
-            if await release_secrets.list_revisions(self._api, record.name, namespace):
+            if await release_secrets.has_records(self._api, record.name, namespace):
                 self._report_progress(record.name, "helm uninstall")
                 try:
-                    await self._helm.uninstall(record.name, namespace, _UNINSTALL_SECONDS)
+                    async with self._lock_release(record.name, namespace):
+                        await release_guard.check(self._api, self._discovery_cache, record, uninstalls=True)
+                        await self._helm.uninstall(record.name, namespace, _UNINSTALL_SECONDS)
                 except (helm_commands.HelmError, FileNotFoundError) as error:
                     raise errors.VerifyError(
                         (

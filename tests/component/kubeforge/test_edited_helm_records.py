@@ -6,6 +6,7 @@ import asyncio
 import base64
 import gzip
 import json
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ import pytest
 from control_plane.api.resources import SECRETS
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.stages.addons import applied_records, report
+from kubeforge.stages.addons import applied_records, helm_commands, report
 from kubeforge.stages.builtin_objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
@@ -101,3 +102,28 @@ def test_cluster_scoped_objects_and_hooks_of_an_older_release_keep_working(site:
     assert "shop: delete ClusterRole renamed" in site.plan()
     assert site.up()[0] == ["delete Release default/shop"]
     assert site.get("clusterrole", "cleanup")
+
+
+def test_helm_records_cannot_be_edited_after_they_were_checked(
+    site: InventoryDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.run("kubectl", "create", "rolebinding", "ana", "--clusterrole=cluster-admin", "--user=ana")
+    user = ["kubectl", f"--kubeconfig={site.state.super_admin_kubeconfig}", "--as=ana"]
+    record = "secret/sh.helm.release.v1.shop.v1"
+    refusals = []
+    run_helm = helm_commands.Helm._run_helm
+
+    async def edit_first(self: helm_commands.Helm, arguments: list[str], stdin: bytes = b"") -> bytes:
+        if arguments[0] in ("upgrade", "uninstall"):
+            for command in (["label", record, "owner-"], ["delete", record]):
+                result = await asyncio.to_thread(
+                    subprocess.run, user + command, capture_output=True, timeout=60
+                )
+                refusals.append(b"kubeforge is running Helm" in result.stderr)
+        return await run_helm(self, arguments, stdin)
+
+    monkeypatch.setattr(helm_commands.Helm, "_run_helm", edit_first)
+    site.up({**SHOP, "chart": {"name": "./chart", "values": {"a": 1}}})
+    site.up()
+    assert refusals == [True] * 4
+    assert "kubeforge-helm-lock" not in site.run("kubectl", "get", "validatingadmissionpolicies")
