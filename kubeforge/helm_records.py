@@ -27,8 +27,8 @@ _DELIMITERS = ("\n", "\r", "\x85", "\u2028", "\u2029", ",", "[", "{", "- ", "? "
 """A YAML text has only a few values for each of these, so counting them bounds the time to parse it."""
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
 """Unlike YAML, Helm also splits where no space follows."""
-_API_VERSION = re.compile(r"([a-z0-9][a-z0-9.-]*/)?[a-z0-9][a-z0-9-]*")
-_NOT_A_PATH_SEGMENT = re.compile(r"[/%?#]|^\.\.?$")
+_API_VERSION = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}/)?[a-z0-9][a-z0-9-]{0,62}")
+_NOT_A_PATH_SEGMENT = re.compile(r"[/%?#]|^\.\.?$|^.{1000}", re.DOTALL)
 
 
 class Malformed(ValueError):

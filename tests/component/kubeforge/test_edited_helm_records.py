@@ -127,3 +127,27 @@ def test_helm_records_cannot_be_edited_after_they_were_checked(
     site.up()
     assert refusals == [True] * 4
     assert "kubeforge-helm-lock" not in site.run("kubectl", "get", "validatingadmissionpolicies")
+
+
+@pytest.mark.parametrize("site", ["helm-4.3"], indirect=True)
+def test_objects_of_any_shape_in_a_helm_record_crash_nothing(site: InventoryDirectory) -> None:
+    site.run("kubectl", "create", "secret", "generic", "a", "--from-literal=a=b")
+    site.run("kubectl", "create", "deployment", "a", "--image=a")
+    kinds = (("v1", "Secret"), ("batch/v1", "Job"), ("apps/v1", "Deployment"), ("apps/v2", "Deployment"))
+    values = (
+        1,
+        "a",
+        [1],
+        {"a": [None]},
+        {"template": [{"name": {}}]},
+        {"template": {"spec": {"containers": [1]}}},
+    )
+    documents = [
+        {"apiVersion": version, "kind": kind, "metadata": {"name": "a"}, "stringData": {"a": 1}, field: value}
+        for version, kind in kinds
+        for field in ("spec", "data")
+        for value in values
+    ]
+    edit(site, 1, manifest="\n---\n".join(map(json.dumps, documents)))
+    assert "shop: upgrade Release default/shop" in site.plan(SHOP)
+    assert call(site, lambda api: report.addon_statuses(api, site.inventory(SHOP)))[-1].name == "shop"
