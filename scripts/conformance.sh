@@ -12,6 +12,6 @@ if [ -z "${CONFORMANCE_KUBECONFIG:-}" ]; then
 fi
 code=0
 # The workers leave a directory listing open when they exit.
-pytest -q -n "${CONFORMANCE_WORKERS:-6}" -W default::ResourceWarning -m 'not serial' tests/conformance "$@" || code=$?
-pytest -q -m serial tests/conformance "$@" || code=$?
+pytest -q --junitxml=build/junit/test-conformance.xml -n "${CONFORMANCE_WORKERS:-6}" -W default::ResourceWarning -m 'not serial' tests/conformance "$@" || code=$?
+pytest -q --junitxml=build/junit/test-conformance-serial.xml -m serial tests/conformance "$@" || code=$?
 exit $code

@@ -30,3 +30,8 @@ jobs:
         env:
           TARGET: ${{ matrix.target }}
         run: sudo env "PATH=$PATH" CI=true make "$TARGET"
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f  # v7.0.0
+        if: always()
+        with:
+          name: junit-${{ matrix.target }}-${{ matrix.runner }}
+          path: build/junit/

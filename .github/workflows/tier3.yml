@@ -55,7 +55,12 @@ jobs:
       - name: Run the suites
         env:
           SUITES: ${{ matrix.suites }}
-        run: sudo env "PATH=$PATH" CI=true make test-all SUITES="$SUITES"
+        run: sudo env "PATH=$PATH" CI=true make test-all KEEP_GOING=1 SUITES="$SUITES"
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f  # v7.0.0
+        if: always()
+        with:
+          name: junit-${{ matrix.suites }}
+          path: build/junit/
 
   # These tests boot Debian's kernel with the programs of the system that they run on.
   emulated:

@@ -20,6 +20,7 @@ from tests.platform_stack import churn, usage
 from tests.platform_stack.platform_site import Site, prepare_site
 from tests.platform_stack.products import monitoring
 
+_SOAK_SECONDS = 60 * float(os.environ.get("SOAK_MINUTES") or 120)
 _SECONDS_PER_PASS = 30
 #: Stalls with at least 250 ms of CPU time.
 _BUSY_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\)"
@@ -70,9 +71,6 @@ def soak(site: Site, seconds: float, record: Path) -> None:
     assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
     assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []
     assert failed_passes == []
-
-
-_SOAK_SECONDS = 60 * float(os.environ.get("SOAK_MINUTES") or 120)
 
 
 @pytest.mark.timeout(_SOAK_SECONDS + 4 * 3600)

@@ -55,6 +55,8 @@ PARTS = {
     "ansible.plugins.action:ActionBase._make_tmp_path": "self",
     "ansible.plugins.action:ActionBase._remove_tmp_path": "self tmp_path",
     "ansible.plugins.action:ActionBase._transfer_file": "self local_path remote_path",
+    "ansiblelint.runner:Runner._map_syntax_check_workers": "self worker files",
+    "ansiblelint.__main__:_run_cli_entrypoint": "",
     "pulumi.automation._cmd:sdk_version": "",
     "pulumi.automation._cmd:CommandResult": "stdout stderr code",
     "pulumi.automation._cmd:PulumiCommand.run": "self args cwd additional_env on_output on_error",

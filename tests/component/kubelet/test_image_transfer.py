@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,7 +46,10 @@ def send(path: Path, target: MachineAndState, *, pin: bool = False) -> push.Push
 
 def test_images_are_pushed_once_and_saved_intact(machine_and_state: MachineAndState, tmp_path: Path) -> None:
     names = ("docker.io/shop/app:1", "quay.io/x/y:3")
-    docker = made.write_docker_archive(tmp_path / "docker.tar", "shop/app:1", packed=True)
+    architecture = "arm64" if platform.machine() == "aarch64" else "amd64"
+    docker = made.write_docker_archive(
+        tmp_path / "docker.tar", "shop/app:1", packed=True, architecture=architecture
+    )
     oci_archive = made.write_oci_archive(tmp_path / "both.tar", {"io.containerd.image.name": names[1]})
     assert send(docker, machine_and_state, pin=True).images == (names[0],)
     assert send(oci_archive, machine_and_state).images == (names[1],)
@@ -70,4 +74,4 @@ def test_images_are_pushed_once_and_saved_intact(machine_and_state: MachineAndSt
     save.run(tmp_path / "saved.tar", selected, [machine], state, lambda machine, step: None)
     with archives.open_archive(tmp_path / "saved.tar") as saved, archives.open_archive(docker) as before:
         (app,) = [image for image in saved.images if image.name == names[0]]
-        assert app.variants["amd64"].config == before.images[0].variants["amd64"].config
+        assert app.variants[architecture].config == before.images[0].variants[architecture].config

@@ -50,10 +50,10 @@ def config(layers: list[bytes], architecture: str = "amd64") -> bytes:
     )
 
 
-def write_docker_archive(path: Path, *names: str, packed: bool = False) -> Path:
+def write_docker_archive(path: Path, *names: str, packed: bool = False, architecture: str = "amd64") -> Path:
     """An archive as Docker before 25 writes it: a repeated layer is a link the second time."""
     base, top = layer("base"), layer("top")
-    data = config([base, top, base])
+    data = config([base, top, base], architecture)
     stored = gzip.compress(top, mtime=0) if packed else top
     manifest = {
         "Config": "c0.json",

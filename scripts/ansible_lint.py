@@ -1,0 +1,41 @@
+"""Runs ansible-lint with one syntax check for all playbooks and roles, instead of starting Ansible for each.
+
+If that check fails, ansible-lint checks each file as usual, so that it reports the file and the line.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from typing import Any
+
+from ansiblelint import __main__ as command_line
+from ansiblelint.file_utils import Lintable
+from ansiblelint.runner import Runner
+
+_check_each_file = Runner._map_syntax_check_workers
+
+
+def _check_all_files(runner: Runner, worker: Callable[..., Any], files: list[Lintable]) -> list[Any]:
+    playbooks = [str(file.path) for file in files if file.kind == "playbook"]
+    roles = [str(file.path) for file in files if file.kind == "role"]
+    tasks = [{"ansible.builtin.import_role": {"name": role}} for role in roles]
+    with tempfile.NamedTemporaryFile("w", suffix=".yml") as role_playbook:
+        json.dump([{"hosts": "localhost", "tasks": tasks}], role_playbook)
+        role_playbook.flush()
+        result = subprocess.run(
+            ["ansible-playbook", "--syntax-check", role_playbook.name, *playbooks],
+            env=runner.app.runtime.environ,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+        )
+    return _check_each_file(runner, worker, files) if result.returncode else []
+
+
+if __name__ == "__main__":
+    Runner._map_syntax_check_workers = _check_all_files
+    sys.exit(command_line._run_cli_entrypoint())
