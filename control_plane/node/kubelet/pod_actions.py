@@ -157,7 +157,9 @@ def _actions_for_new_sandbox(
     pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandbox_id: str
 ) -> PodActions:
     kill_only = PodActions(kill_pod=True, sandbox_id=sandbox_id, attempt=attempt)
-    if restart_rules.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
+    # Upstream also counts a container that was only created, and then the pod stays Pending forever.
+    has_run = any(container.state is not State.CREATED for container in status.containers)
+    if restart_rules.restart_policy(pod) == "Never" and attempt != 0 and has_run:
         return kill_only
     to_start = tuple(
         container["name"]

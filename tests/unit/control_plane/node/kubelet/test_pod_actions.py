@@ -292,6 +292,23 @@ def test_removed_init_container_is_not_rerun_once_main_container_exists(state: S
     assert (plan.init_to_start, plan.to_start) == ((), ("a",))
 
 
+@pytest.mark.parametrize(
+    ("init", "containers", "expected"),
+    [
+        pytest.param((), [container("a", State.CREATED)], ("a", "b"), id="created"),
+        pytest.param(({"name": "i"},), [container("i", State.CREATED)], ("i",), id="created-init-container"),
+        pytest.param((), [container("a", State.UNKNOWN)], (), id="unknown"),
+        pytest.param((), [container("a", State.EXITED), container("b", State.CREATED)], (), id="one-has-run"),
+    ],
+)
+def test_pod_that_never_restarts_gets_a_new_sandbox_only_if_no_container_has_run(
+    init: tuple[dict[str, Any], ...], containers: list[ContainerStatus], expected: tuple[str, ...]
+) -> None:
+    status = runtime_status(*containers, ready=False)
+    plan = pod_actions.compute_pod_actions(pod(("a", "b"), init, "Never"), status, NOTHING)
+    assert (plan.create_sandbox, plan.init_to_start + plan.to_start) == (bool(expected), expected)
+
+
 def test_an_exited_main_container_waits_for_its_restarted_sidecar() -> None:
     pod_object, status = (
         pod(init=(STARTING_SIDE,)),
