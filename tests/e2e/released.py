@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.e2e.cluster import REPOSITORY, run
 
-RELEASED = ("4239287", "32626983", "9fba214f", "2c9421c2")
+RELEASED = ("4239287", "32626983", "9fba214f", "2c9421c2", "838d6918")
 """The commits that were released, oldest first. CI upgrades from the newest, and tier 3 from the others."""
 
 
