@@ -28,7 +28,7 @@ jobs:
             packages: qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
           - suites: test-parity test-opensearch test-terraform
-          - suites: test-chaos test-growth
+          - suites: test-chaos test-growth test-cpu-time
           - suites: test-convergence
           - suites: test-platform
           - suites: test-soak

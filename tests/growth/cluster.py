@@ -11,6 +11,7 @@ import contextlib
 import json
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -36,6 +37,15 @@ _STALL = re.compile(r"stalled for [\d.]+ s \(([\d.]+) s of CPU\): (.*)")
 _IDLE_SHARE, _IDLE_SECONDS, _BUSY_SECONDS = 0.15, 0.4, 90
 
 
+def _counter_socket(service: str) -> str:
+    return f"/run/{service}.calls"
+
+
+def _counted(service: str, command: list[str]) -> list[str]:
+    index, script = command.index("-m"), Path(__file__).with_name("counted.py")
+    return [*command[:index], str(script), _counter_socket(service), *command[index:]]
+
+
 class Service:
     """A process, whose use of CPU and memory is read from /proc."""
 
@@ -50,6 +60,13 @@ class Service:
         """Includes threads and finished children, such as nft."""
         self.assert_running()
         return sum(map(int, (self._proc / "stat").read_text().rpartition(")")[2].split()[11:15])) / 100
+
+    def calls(self) -> int:
+        """How many functions the process has called, if it runs under ``counted.py``."""
+        self.assert_running()
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(_counter_socket(self._log.stem))
+            return int(connection.recv(32))
 
     def wanted_seconds(self) -> float:
         """How long the main thread ran or waited for a CPU, which also is a sign of work."""
@@ -132,7 +149,7 @@ def _commands(server: ApiServer, directory: Path) -> dict[str, list[str]]:
 
 
 @contextlib.contextmanager
-def running_cluster(directory: Path) -> Iterator[Cluster]:
+def running_cluster(directory: Path, *, count_calls: bool) -> Iterator[Cluster]:
     """Must run as PID 1 of new mount, network and PID namespaces."""
     subprocess.run(["mount", "--bind", "/proc/sys/net", "/mnt"], check=True)
     node.prepare_machine()
@@ -153,9 +170,11 @@ def running_cluster(directory: Path) -> Iterator[Cluster]:
             log = directory / f"{name}.log"
             return Service(stack.enter_context(implementations.running_process(command, log)), log)
 
-        cluster = Cluster(
-            admin, {name: start(name, command) for name, command in _commands(server, directory).items()}
-        )
+        services = {
+            name: start(name, _counted(name, command) if count_calls else command)
+            for name, command in _commands(server, directory).items()
+        }
+        cluster = Cluster(admin, services)
 
         current = Path("/var/lib/gateway/current")
 

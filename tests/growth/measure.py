@@ -1,6 +1,7 @@
 """Feeds grown objects to the services, and prints each case whose cost grows too fast.
 
-``test_growth`` starts it as PID 1 of new namespaces, with a directory that has the cases in cases.json.
+``test_growth`` starts it as PID 1 of new namespaces, with a directory that has the cases in cases.json, and
+the name of a meter.
 """
 
 from __future__ import annotations
@@ -8,10 +9,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import math
 import re
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,18 +23,17 @@ import dns.message
 import dns.query
 
 from tests.growth import cases, examples, fields
-from tests.growth.cluster import Cluster, running_cluster
+from tests.growth.cluster import Cluster, Service, running_cluster
 from tests.parity.kubelet.scenarios import NODE, NODE_IP
 from tests.waiting import eventually
 
-#: Ten times the items may cost this many times the CPU time, plus these seconds for noise.
-CPU_FACTOR, CPU_NOISE = 12, 0.3
-#: A periodic resync or a busy host adds CPU time to a run, so the cheapest of up to this many runs counts.
-CPU_SAMPLES = 4
+#: Ten times the items may cost this many times the work, plus the meter's noise.
+WORK_FACTOR = 12
+#: A periodic resync or a busy host adds work to a run, so the cheapest of up to this many runs counts.
+WORK_SAMPLES = 4
 #: A service may grow by this many times the JSON of the objects, plus these bytes. A ratio between two runs
 #: would mean nothing, because the second one reuses the memory that the first one has freed.
 MEMORY_FACTOR, MEMORY_NOISE = 100, 48 << 20
-STALL_SECONDS = 1.0
 _ALWAYS = ("ServiceAccount", "ConfigMap", "Secret", "Pod", "Service", "NetworkPolicy", "Ingress")
 _ALSO_NEEDS = {
     "HTTPRoute": "Gateway",
@@ -44,9 +46,27 @@ _MERGE = {"Content-Type": "application/merge-patch+json"}
 _numbers = itertools.count()
 
 
+@dataclass(frozen=True)
+class Meter:
+    """A measure of a service's work."""
+
+    read: Callable[[Service], float]
+    unit: str
+    noise: float
+    #: A stall of the event loop with this much CPU time is a problem.
+    stall_seconds: float
+
+
+#: Calls do not depend on the machine's speed. Only CPU time shows the work inside built-in functions.
+METERS = {
+    "calls": Meter(Service.calls, "calls", noise=1_000_000, stall_seconds=math.inf),
+    "cpu": Meter(Service.cpu_seconds, "s of CPU", noise=0.3, stall_seconds=1.0),
+}
+
+
 @dataclass
 class Cost:
-    cpu_seconds: dict[str, float]
+    work: dict[str, float]
     problems: list[str] = field(default_factory=list)
 
 
@@ -59,8 +79,8 @@ def _collection(obj: dict, namespace: str) -> str:
 
 
 class Tenant:
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._admin = cluster, cluster.admin
+    def __init__(self, cluster: Cluster, meter: Meter) -> None:
+        self._cluster, self._admin, self._meter = cluster, cluster.admin, meter
         self._node_uid = self._admin.get(f"/api/v1/nodes/{NODE}").json()["metadata"]["uid"]
         self._accepted: dict[str, int] = {}
         self._scratch = self._new_namespace()
@@ -139,7 +159,7 @@ class Tenant:
     def cost(self, sizes: dict[str, int]) -> Cost:
         """Creates, uses and deletes the objects."""
         services, objects = self._cluster.services, self.objects(sizes)
-        before = {name: (item.cpu_seconds(), item.reset_peak()) for name, item in services.items()}
+        before = {name: (self._meter.read(item), item.reset_peak()) for name, item in services.items()}
         namespace, problems = self._new_namespace(), []
         for obj in objects:
             if not (response := self._post(obj, namespace)).is_success:
@@ -156,12 +176,13 @@ class Tenant:
             problems += [
                 f"{name} stalls for {seconds} s of CPU: {cause}"
                 for seconds, cause in stalls
-                if seconds >= STALL_SECONDS
+                if seconds >= self._meter.stall_seconds
             ][:2]
             problems += [f"{name} fails: {text}" for text in tracebacks]
             if (grown := service.peak_bytes() - before[name][1]) > allowed_bytes:
                 problems.append(f"{name} grows by {grown >> 20} MiB")
-        return Cost({name: item.cpu_seconds() - before[name][0] for name, item in services.items()}, problems)
+        work = {name: self._meter.read(item) - before[name][0] for name, item in services.items()}
+        return Cost(work, problems)
 
     def _use(self, namespace: str) -> list[str]:
         """Waits for the kubelet, which would otherwise do its work during the next case, and asks DNS."""
@@ -199,32 +220,32 @@ class Tenant:
         wanted = cases.ALONE if len(paths) == 1 else cases.TOGETHER
         sizes = {path: self.largest_accepted(path, wanted) for path in paths}
         large, small = [], []
-        for _ in range(CPU_SAMPLES):
+        for _ in range(WORK_SAMPLES):
             large.append(cost := self.cost(sizes))
-            if cost.problems or max(cost.cpu_seconds.values()) <= CPU_NOISE:
+            if cost.problems or max(cost.work.values()) <= self._meter.noise:
                 return cost.problems
             small.append(self.cost(cases.tenth(sizes)))
             if small[-1].problems:
                 return small[-1].problems
-            if not (problems := _cpu_problems(large, small)):
+            if not (problems := _work_problems(large, small, self._meter)):
                 break
         return problems
 
 
-def _cpu_problems(large: list[Cost], small: list[Cost]) -> list[str]:
+def _work_problems(large: list[Cost], small: list[Cost], meter: Meter) -> list[str]:
     problems = []
-    for name in large[0].cpu_seconds:
-        seconds = min(cost.cpu_seconds[name] for cost in large)
-        tenth = statistics.median(cost.cpu_seconds[name] for cost in small)
-        if seconds > CPU_FACTOR * tenth + CPU_NOISE:
-            problems.append(f"{name} takes {seconds:.2f} s of CPU, and {tenth:.2f} s for a tenth")
+    for name in large[0].work:
+        work = min(cost.work[name] for cost in large)
+        tenth = statistics.median(cost.work[name] for cost in small)
+        if work > WORK_FACTOR * tenth + meter.noise:
+            problems.append(f"{name} takes {round(work, 2)} {meter.unit}, and {round(tenth, 2)} for a tenth")
     return problems
 
 
-def main(directory: Path) -> int:
+def main(directory: Path, meter_name: str) -> int:
     failed = 0
-    with running_cluster(directory) as cluster:
-        tenant = Tenant(cluster)
+    with running_cluster(directory, count_calls=meter_name == "calls") as cluster:
+        tenant = Tenant(cluster, METERS[meter_name])
         # The first object of a kind makes services import and cache things.
         assert not (
             problems := tenant.cost(
@@ -244,4 +265,4 @@ def main(directory: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    sys.exit(main(Path(sys.argv[1]), sys.argv[2]))

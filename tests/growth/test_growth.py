@@ -32,13 +32,13 @@ _SAMPLE = (
 )
 
 
-def measure(selected: list[tuple[str, ...]], directory: Path) -> None:
+def measure(selected: list[tuple[str, ...]], directory: Path, meter: str = "cpu") -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root")
     pattern = re.compile(os.environ.get("GROWTH", ""))
     selected = [case for case in selected if any(map(pattern.search, case))]
     (directory / "cases.json").write_text(json.dumps(selected))
-    program = ["env", f"--chdir={ROOT}", sys.executable, "-m", "tests.growth.measure", directory]
+    program = ["env", f"--chdir={ROOT}", sys.executable, "-m", "tests.growth.measure", directory, meter]
     with running_process([*_UNSHARE, *program], directory / "results.log") as process:
         code = process.wait(600 + 120 * len(selected))
     lines = (directory / "results.log").read_text().splitlines()
@@ -54,10 +54,10 @@ def test_every_pair_of_fields_of_a_kind_grows_together_in_some_case() -> None:
         assert {frozenset(pair) for pair in itertools.combinations(paths, 2)} <= covered
 
 
-@pytest.mark.tier2
-def test_sample_of_fields_costs_linear_work(tmp_path: Path) -> None:
+@pytest.mark.parametrize("meter", [pytest.param("calls", marks=pytest.mark.tier2), "cpu"])
+def test_sample_of_fields_costs_linear_work(tmp_path: Path, meter: str) -> None:
     assert {path for case in _SAMPLE for path in case} <= set(fields.growable())
-    measure(list(_SAMPLE), tmp_path)
+    measure(list(_SAMPLE), tmp_path, meter)
 
 
 @pytest.mark.timeout(24 * 3600)

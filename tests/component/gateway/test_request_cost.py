@@ -56,6 +56,7 @@ def route_matches(patterns: list[str]) -> list[Object]:
     return [gateway(listener()), route("one", rule("a", matches=matches))]
 
 
+@pytest.mark.tier3  # It measures CPU time.
 @pytest.mark.parametrize("build", [regex_paths, restricted_paths, captures, snippet, canary, route_matches])
 def test_expensive_patterns_cost_a_request_little_cpu_time(proxy: Proxy, build) -> None:
     for template in EXPENSIVE:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import tempfile
-import time
 from pathlib import Path
 
 import msgspec
@@ -17,6 +15,7 @@ from prometheus_client.core import Metric
 from control_plane.apiserver.server import server_metrics, worker_metrics
 from control_plane.component_base import metrics
 from control_plane.lib.metrics.histogram import LabeledHistograms, exponential_buckets
+from tests.call_counter import counting_calls
 
 
 def worker_registry(requests: int, seconds: float, *, objects: int, healthy: int) -> CollectorRegistry:
@@ -65,15 +64,14 @@ async def test_scraping_many_histograms_keeps_the_event_loop_responsive(worker_c
     async def measure_steps() -> None:
         nonlocal longest_step
         while True:
-            started_at = time.thread_time()
+            started_at = calls()
             await asyncio.sleep(0)
-            longest_step = max(longest_step, time.thread_time() - started_at)
+            longest_step = max(longest_step, calls() - started_at)
 
     async with asyncio.TaskGroup() as group, contextlib.AsyncExitStack() as stack:
         # A socket's path must be short.
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        gc.disable()  # A collection of the test process's objects would be the longest step.
-        stack.callback(gc.enable)
+        calls = stack.enter_context(counting_calls())
         workers = [worker_metrics.Workers(directory, number, worker_count) for number in range(worker_count)]
         for worker in workers[1:]:
             stack.callback(group.create_task(worker.serve({"metrics": histograms.collect})).cancel)
@@ -85,10 +83,10 @@ async def test_scraping_many_histograms_keeps_the_event_loop_responsive(worker_c
         await asyncio.sleep(0)
         _, text = await endpoints.render_metrics()
         await asyncio.sleep(0)
-        # The yardstick is the CPU time of building a sample for each bucket.
-        started_at = time.thread_time()
+        # The yardstick is the work of building a sample for each bucket.
+        started_at = calls()
         assert len(histograms.family().samples) == text.count(b"\nseconds_")
-        assert 0 < longest_step < (time.thread_time() - started_at) / 2
+        assert 0 < longest_step < (calls() - started_at) / 2
     assert f'seconds_count{{resource="2999"}} {worker_count}.0'.encode() in text
 
 

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import random
 import time
+import tracemalloc
+from collections.abc import Callable
+
+import pytest
 
 from control_plane.lib.grpc import connection, frames
 from control_plane.lib.grpc.status import MessageTooLarge, RpcError
@@ -22,8 +26,35 @@ class CollectingCall(connection.Call):
         self.error = error
 
 
-def receive(call: CollectingCall, messages: list[bytes], frame_size: int, read_size: int) -> float:
-    """Delivers the messages in frames and reads of these sizes. Returns the CPU time that took."""
+Meter = Callable[[Callable[[bytes], None], list[bytes]], float]
+
+
+def cpu_seconds(deliver: Callable[[bytes], None], reads: list[bytes]) -> float:
+    started = time.process_time()
+    for data in reads:
+        deliver(data)
+    return time.process_time() - started
+
+
+def allocated_bytes(deliver: Callable[[bytes], None], reads: list[bytes]) -> float:
+    """Adds up each read's peak, so that copying the buffer for each frame counts each time."""
+    total = 0
+    tracemalloc.start()
+    try:
+        for data in reads:
+            tracemalloc.reset_peak()
+            before, _ = tracemalloc.get_traced_memory()
+            deliver(data)
+            total += tracemalloc.get_traced_memory()[1] - before
+    finally:
+        tracemalloc.stop()
+    return total
+
+
+def receive(
+    call: CollectingCall, messages: list[bytes], frame_size: int, read_size: int, meter: Meter = cpu_seconds
+) -> float:
+    """Delivers the messages in frames and reads of these sizes. Returns what that cost."""
     body = b"".join(b"\0" + frames.U32.pack(len(message)) + message for message in messages)
     wire = b"".join(
         frames.encode_frame(frames.DATA, 0, 1, body[offset : offset + frame_size])
@@ -31,10 +62,8 @@ def receive(call: CollectingCall, messages: list[bytes], frame_size: int, read_s
     )
     receiver = connection.Connection(lambda _: None)
     receiver.start_call(b"", b"", True, call)
-    started = time.process_time()
-    for offset in range(0, len(wire), read_size):
-        receiver.data_received(wire[offset : offset + read_size])
-    return time.process_time() - started
+    reads = [wire[offset : offset + read_size] for offset in range(0, len(wire), read_size)]
+    return meter(receiver.data_received, reads)
 
 
 async def test_messages_survive_any_split_into_frames_and_reads() -> None:
@@ -45,9 +74,10 @@ async def test_messages_survive_any_split_into_frames_and_reads() -> None:
         assert call.messages == messages
 
 
-async def test_grpc_message_reassembly_cost_is_linear_in_size() -> None:
-    small = receive(CollectingCall(), [bytes(1 << 10)] * (8 << 10), 1 << 10, 1 << 10)
-    large = receive(call := CollectingCall(), [bytes(8 << 20)], 1 << 10, 1 << 10)
+@pytest.mark.parametrize("meter", [allocated_bytes, pytest.param(cpu_seconds, marks=pytest.mark.tier3)])
+async def test_grpc_message_reassembly_cost_is_linear_in_size(meter: Meter) -> None:
+    small = receive(CollectingCall(), [bytes(1 << 10)] * (8 << 10), 1 << 10, 1 << 10, meter)
+    large = receive(call := CollectingCall(), [bytes(8 << 20)], 1 << 10, 1 << 10, meter)
     assert len(call.messages) == 1
     assert large < 20 * small
 

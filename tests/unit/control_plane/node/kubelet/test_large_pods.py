@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import os
 import sys
 import threading
@@ -22,6 +23,7 @@ from control_plane.node.kubelet.pods.references import References
 from control_plane.node.kubelet.runtime import container_gc
 from control_plane.node.kubelet.status import facts, generate
 from control_plane.node.kubelet.volumes import env_file, nested_mounts, payload
+from tests.call_counter import counting_calls
 from tests.parity.kubelet.scenarios import container
 from tests.unit.control_plane.node.kubelet.scripted_node import wait_until
 
@@ -201,20 +203,22 @@ def objects(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return by_name
 
 
-@pytest.fixture
-def stalls(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Fails the test if one callback of the event loop uses a second of CPU time."""
+@pytest.fixture(params=["calls", pytest.param("cpu", marks=pytest.mark.tier3)])
+def stalls(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Fails the test if one callback of the event loop uses a second of CPU time, or as many calls as fit."""
     longest, run = 0.0, asyncio.Handle._run
+    counts_calls = request.param == "calls"
 
-    def timed_run(handle: asyncio.Handle) -> None:
+    def measured_run(handle: asyncio.Handle) -> None:
         nonlocal longest
-        start = time.thread_time()
-        run(handle)
-        longest = max(longest, time.thread_time() - start)
+        with counting_calls() if counts_calls else contextlib.nullcontext(time.thread_time) as clock:
+            start = clock()
+            run(handle)
+            longest = max(longest, clock() - start)
 
-    monkeypatch.setattr(asyncio.Handle, "_run", timed_run)
+    monkeypatch.setattr(asyncio.Handle, "_run", measured_run)
     yield
-    assert longest < 1
+    assert longest < (3_000_000 if counts_calls else 1)
 
 
 async def test_pod_with_thousands_of_mounts_and_secret_keys_runs(node, objects, stalls):

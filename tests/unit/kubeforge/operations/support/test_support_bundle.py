@@ -169,6 +169,7 @@ def test_credentials_in_long_event_messages_are_masked(message: str) -> None:
         assert LEAK not in redaction.Scrubber([])(sources._dump_fields([event], ("message",)))
 
 
+@pytest.mark.tier3  # It measures CPU time.
 @pytest.mark.parametrize(
     "piece", ["eyJ-", "://", "://@", "--", "token ", "token=\\", "\\", "-----BEGIN ", "?a", "sig=", "sig='"]
 )

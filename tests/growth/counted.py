@@ -1,0 +1,36 @@
+"""Runs a module as `python -m` does, and tells whoever connects to a socket how many calls it has made.
+
+Usage: counted.py SOCKET -m MODULE [ARGUMENT...]
+"""
+
+from __future__ import annotations
+
+import cProfile
+import runpy
+import socket
+import sys
+import threading
+
+_profiles: list[cProfile.Profile] = []
+
+
+def _count_this_thread(*_: object) -> None:
+    _profiles.append(profile := cProfile.Profile(subcalls=False))
+    profile.enable()
+
+
+def _serve(listener: socket.socket) -> None:
+    while True:
+        with listener.accept()[0] as connection:
+            calls = sum(entry.callcount for profile in _profiles for entry in profile.getstats())
+            connection.sendall(b"%d" % calls)
+
+
+if __name__ == "__main__":
+    _, path, _, *sys.argv = sys.argv
+    listener = socket.create_server(path, family=socket.AF_UNIX)
+    threading.Thread(target=_serve, args=(listener,), daemon=True).start()
+    if sys.version_info < (3, 12):  # Later, one profile covers all threads.
+        threading.setprofile(_count_this_thread)
+    _count_this_thread()
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
