@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import json
 import signal
 import ssl
@@ -331,6 +332,21 @@ async def test_daemon_set_tracks_node_selector_rolls_out_and_rolls_back(cluster:
     await cluster.eventually(are_revisions_renumbered, "the first revision as the third")
 
 
+async def pod_history(cluster: Cluster, resource_version: str, selector: str, length: int) -> list[str]:
+    """The first creations, readiness and deletions of pods after ``resource_version``, in their order."""
+    steps: dict[tuple[str, str], str] = {}
+    watch = cluster.client.watch(PODS, "default", resource_version=resource_version, label_selector=selector)
+    async with asyncio.timeout(60), contextlib.aclosing(watch):
+        async for event in watch:
+            pod = event.object
+            step = {"ADDED": "created", "DELETED": "deleted"}.get(event.type)
+            if step := step or (is_condition_true(pod, "Ready") and "ready"):
+                steps.setdefault((uid_of(pod), step), f"{pod['metadata']['name']} {step}")
+            if len(steps) == length:
+                break
+    return list(steps.values())
+
+
 async def test_stateful_set_creates_in_order_with_pvcs_and_updates_in_reverse(cluster: Cluster) -> None:
     claim = {
         "metadata": {"name": "data"},
@@ -344,6 +360,7 @@ async def test_stateful_set_creates_in_order_with_pvcs_and_updates_in_reverse(cl
         volumeClaimTemplates=[claim],
         persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete", "whenDeleted": "Retain"},
     )
+    before = (await cluster.client.list(PODS, "default")).resource_version
     await cluster.client.create(STATEFUL_SETS, body)
     await asyncio.to_thread(cluster.kubectl, "rollout", "status", "sts/db", "--timeout=20s")
     pods = {pod["metadata"]["name"]: pod for pod in await cluster.count(PODS, 3, "app=db")}
@@ -361,6 +378,10 @@ async def test_stateful_set_creates_in_order_with_pvcs_and_updates_in_reverse(cl
     await cluster.wait_for_object(STATEFUL_SETS, "db", lambda obj: status_count(obj, "readyReplicas") == 3)
     images = {pod["metadata"]["name"]: image_of(pod) for pod in await cluster.objects(PODS, "app=db")}
     assert images == {"db-0": "x:1", "db-1": "x:2", "db-2": "x:2"}
+    assert await pod_history(cluster, before, "app=db", 12) == [
+        *(f"db-{number} {step}" for number in (0, 1, 2) for step in ("created", "ready")),
+        *(f"db-{number} {step}" for number in (2, 1) for step in ("deleted", "created", "ready")),
+    ]
     await cluster.client.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 1}}, "default")
     await cluster.count(PODS, 1, "app=db")
     await cluster.count(PERSISTENT_VOLUME_CLAIMS, 1, "app=db")
