@@ -10,13 +10,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
+from ansible_compat.runtime import Runtime
 from ansiblelint import __main__ as command_line
 from ansiblelint.file_utils import Lintable
 from ansiblelint.runner import Runner
 
 _check_each_file = Runner._map_syntax_check_workers
+_has_playbook = Runtime.has_playbook
 
 
 def _check_all_files(runner: Runner, worker: Callable[..., Any], files: list[Lintable]) -> list[Any]:
@@ -33,7 +36,14 @@ def _check_all_files(runner: Runner, worker: Callable[..., Any], files: list[Lin
             capture_output=True,
             check=False,
         )
-    return _check_each_file(runner, worker, files) if result.returncode else []
+    if result.returncode:
+        return _check_each_file(runner, worker, files)
+    # ansible-lint would check every imported playbook again.
+    checked = {file.path.resolve() for file in files}
+    Runtime.has_playbook = lambda runtime, playbook, **options: (
+        Path(playbook).resolve() in checked or _has_playbook(runtime, playbook, **options)
+    )
+    return []
 
 
 if __name__ == "__main__":
