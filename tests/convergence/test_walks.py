@@ -24,14 +24,20 @@ def fresh_state(directory, files, row, problems):
         return walk.settled_snapshot()
 
 
-@pytest.mark.tier2
-def test_turning_most_features_on_and_off_gives_the_same_cluster_as_a_fresh_install(tmp_path, files):
+@pytest.mark.parametrize("installs", [pytest.param(1, marks=pytest.mark.tier2), 2])
+def test_turning_most_features_on_and_off_gives_the_same_cluster_as_a_fresh_install(
+    tmp_path, files, installs
+):
+    """With two installs, the state with the features is also compared with a cluster that always had them."""
     problems, nothing, everything = [], frozenset(), inventories.most_features()
-    with_everything = fresh_state(tmp_path / "fresh", files, everything, problems)
+    with_everything = fresh_state(tmp_path / "fresh", files, everything, problems) if installs == 2 else None
     with installed(tmp_path / "walk", files, nothing, problems) as walk:
         with_nothing = walk.settled_snapshot()
         walk.change(everything, "with a kill")
-        walk.compare("after turning the features on", with_everything)
+        if with_everything:
+            walk.compare("after turning the features on", with_everything)
+        else:
+            walk.settled_snapshot()
         walk.change(nothing, "from a new admin directory")
         walk.compare("after turning the features off", with_nothing)
         walk.check_that_up_changes_nothing()

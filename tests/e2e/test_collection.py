@@ -10,7 +10,6 @@ import yaml
 from tests.collection import Project
 from tests.e2e.cluster import REPOSITORY, run
 
-pytestmark = pytest.mark.tier2
 ADDRESSES = {"e1": "10.90.40.11", "e2": "10.90.40.12", "e3": "10.90.40.13", "lb": "10.90.40.10"}
 GROUPS = {"etcd": ["e1", "e2", "e3"], "control_plane": ["e1"], "load_balancer": ["lb"]}
 

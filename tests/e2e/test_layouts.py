@@ -12,15 +12,10 @@ from tests import layouts
 from tests.e2e import machines
 from tests.e2e.cluster import Cluster, apply_e2e_overrides
 
-_IN_CI = "vip-without-load-balancer"
 _ALLOW_ONE_SESSION = "sed -i '1i MaxSessions 1' /etc/ssh/sshd_config; systemctl try-restart ssh"
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(name, marks=[pytest.mark.tier2] if name == _IN_CI else []) for name in layouts.LAYOUTS
-    ]
-)
+@pytest.fixture(params=layouts.LAYOUTS)
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     layout = layouts.LAYOUTS[request.param]
     inventory = layout.inventory("e2e-layout")

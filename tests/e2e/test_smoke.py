@@ -152,7 +152,7 @@ def test_commands_work_in_a_directory_with_spaces_and_quotes(
     run(*kubeforge_command(), *command.split(), "-i", cluster.inventory, seconds=300)
 
 
-@pytest.mark.parametrize("loss", ["files", "restarted", "machine"])
+@pytest.mark.parametrize("loss", ["files", "restarted", pytest.param("machine", marks=pytest.mark.tier3)])
 def test_up_stops_when_datastore_is_lost(cluster: Cluster, loss: str) -> None:
     backup = cluster.inventory.with_name(f"{loss}.tar")
     cluster.kubectl("create", "configmap", loss)
