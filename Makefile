@@ -5,14 +5,15 @@
 # without a shared library), which others on the PATH often are not.
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 # Tests at a time; most wait for servers now and then.
-export JOBS ?= 3
+JOBS ?= 3
+export PYTEST_JOBS := $(JOBS)
 # Processes for unit tests; 0: pytest's own.
 export UNIT_JOBS ?= auto
 # The cluster of `make up`, `down`, `status` and `plan`.
 INVENTORY ?= inventories/local.yml
 # The distribution and the image of the machines in cluster tests.
-export E2E_RELEASE := $(RELEASE)
-export E2E_IMAGE := $(IMAGE)
+export E2E_RELEASE ?= $(RELEASE)
+export E2E_IMAGE ?= $(IMAGE)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
