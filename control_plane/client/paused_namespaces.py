@@ -16,6 +16,10 @@ StandIn = Callable[[Any], Any]
 
 #: The reason, by namespace.
 reasons: Final[dict[str, str]] = {}
+#: The pods of all namespaces find the API server through these objects.
+_API_SERVICE: Final = frozenset(
+    (resource, "default", "kubernetes") for resource in ("services", "endpoints", "endpointslices")
+)
 
 
 def keep(obj: Object) -> Object:
@@ -35,7 +39,9 @@ def may_hide(namespace: str) -> bool:
 
 def visible_part(resource: str, obj: Any) -> Any:
     """Returns the object as an informer should cache it, or None."""
-    if (obj.get("metadata") or {}).get("namespace") not in reasons:
+    metadata = obj.get("metadata") or {}
+    namespace = metadata.get("namespace")
+    if namespace not in reasons or (resource, namespace, metadata.get("name")) in _API_SERVICE:
         return obj
     stand_in = stand_ins.get(resource)
     return stand_in(obj) if stand_in else None

@@ -1,91 +1,65 @@
-"""Finds the object that is most likely to have filled a service's memory. Pure.
+"""Finds the namespace whose objects have filled a service's memory, if that can be measured. Pure.
 
-Either one namespace's objects take much of the memory themselves, or one object is expanded to something
-huge. In the second case it is usually on the stack.
+Nothing is guessed from the stack or from the largest object, because whatever happens to be there when the
+memory runs out may belong to a bystander.
 """
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Iterable
-from types import FrameType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-import msgspec
+from control_plane.api.meta import Object, key_of
 
-from control_plane.api.meta import Object, ObjectKey, key_of
-
-#: Shares of the limit: from which a namespace's objects are to blame, and up to which all caches together are
-#: too small to explain the use.
-_HEAVY_NAMESPACE, _SMALL_CACHES = 0.1, 0.25
-_LARGE_OBJECT_BYTES = 1 << 17
+#: The decoder shares keys up to this length between objects.
+_SHARED_KEY_LENGTH = 32
+_NEVER_PAUSED = ("", "kube-system", "kube-public", "kube-node-lease")
 
 
 class Suspect(NamedTuple):
+    #: Empty if no namespace is to blame.
     namespace: str
     #: Completes the sentence "It ran out of memory ...".
     reason: str
 
 
-class _Weighed(NamedTuple):
-    size: int
-    resource: str
-    key: ObjectKey
+def find_suspect(cached: Iterable[tuple[str, Object]], available: int, spared: Iterable[str] = ()) -> Suspect:
+    """Blames a namespace only if its objects take more memory than everything else together.
 
-
-def find_suspect(
-    cached: Iterable[tuple[str, Object]],
-    frames: Iterable[FrameType],
-    limit: int,
-    *,
-    spared: Iterable[str] = (),
-    is_listing: bool = False,
-) -> Suspect | None:
-    """``cached`` has each object with its resource, and ``frames`` start with the innermost.
-
-    Returns None if the cluster as a whole is too large. System namespaces and ``spared`` are never suspected.
+    ``cached`` has each object with its resource. ``available`` is the number of bytes by which the service
+    could grow. System namespaces and ``spared`` are never blamed.
     """
-    spared = {*spared, "", "kube-system", "kube-public", "kube-node-lease"}
-    weighed = [_Weighed(_decoded_size(obj), resource, key_of(obj)) for resource, obj in cached]
-    candidates = [item for item in weighed if item.key.namespace not in spared]
     sizes: Counter[str] = Counter()
-    for item in candidates:
-        sizes[item.key.namespace] += item.size
+    largest: dict[str, tuple[int, str]] = {}
+    for resource, obj in cached:
+        key, size = key_of(obj), decoded_size(obj)
+        sizes[key.namespace] += size
+        largest[key.namespace] = max(largest.get(key.namespace, (0, "")), (size, f"{resource} {key}"))
     for namespace, size in sizes.most_common(1):
-        if size >= _HEAVY_NAMESPACE * limit:
-            largest = max(item for item in candidates if item.key.namespace == namespace)
+        if size > available / 2 and namespace not in (*_NEVER_PAUSED, *spared):
             return Suspect(
                 namespace,
-                f"with about {size >> 20} MiB of objects from the namespace {namespace}, "
-                f"of which {largest.resource} {largest.key} is the largest",
+                f"with {size >> 20} MiB of objects from the namespace {namespace}, "
+                f"of which {largest[namespace][1]} is the largest",
             )
-    if sum(item.size for item in weighed) > _SMALL_CACHES * limit:
-        return None
-    for key in _keys_on_stack(frames):
-        if key.namespace not in spared:
-            resources = sorted({item.resource for item in candidates if item.key == key})
-            return Suspect(
-                key.namespace, f"while it processed {' or '.join(resources) or 'the object'} {key}"
-            )
-    # During a list, the cause may be in a page that is not cached yet.
-    if is_listing or not candidates or (largest := max(candidates)).size < _LARGE_OBJECT_BYTES:
-        return None
-    return Suspect(largest.key.namespace, f"and its largest object was {largest.resource} {largest.key}")
+    ranking = ", ".join(f"{name or 'cluster-scoped'} {size >> 20} MiB" for name, size in sizes.most_common(3))
+    return Suspect("", f"and found no namespace to be the cause (most objects: {ranking or 'none'})")
 
 
-def _decoded_size(obj: Object) -> int:
-    """Estimates the bytes of Python's dicts, lists and strings, without walking them in Python."""
-    text = msgspec.json.encode(obj, enc_hook=lambda _: None)
-    return len(text) + 180 * text.count(b"{") + 60 * text.count(b"[") + 15 * text.count(b'"')
-
-
-def _keys_on_stack(frames: Iterable[FrameType]) -> Iterable[ObjectKey]:
-    """The objects that functions were called with, directly or as the pod of a worker."""
-    for frame in frames:
-        for name in frame.f_code.co_varnames[: frame.f_code.co_argcount]:
-            value = frame.f_locals.get(name)
-            value = getattr(value, "__dict__", {}).get("pod", value)
-            if isinstance(value, ObjectKey):
-                yield value
-            elif isinstance(value, dict) and isinstance(value.get("metadata"), dict):
-                yield key_of(value)
+def decoded_size(obj: Object) -> int:
+    """Returns the bytes of the object's dicts, lists and strings, without those that Python shares."""
+    size = 0
+    pending: list[Any] = [obj]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, dict):
+            pending += value.values()
+            pending += (key for key in value if isinstance(key, str) and len(key) > _SHARED_KEY_LENGTH)
+        elif isinstance(value, list):
+            pending += value
+        elif not isinstance(value, str) or not value:
+            continue
+        size += sys.getsizeof(value)
+    return size

@@ -1,10 +1,10 @@
 """Ends a service shortly before its unit's memory limit, and keeps it from crashing in a loop.
 
 The kernel's OOM killer says nothing about the cause, and the restarted service would load the same objects
-again. So a thread watches the process's size. Near the limit it interrupts the main thread, which names the
-suspected object, records that in a file which outlives the process, and exits. If the same namespace is
-suspected again soon, the next process pauses it (``client.paused_namespaces``). When the pause is over, the
-service restarts to try again.
+again. So a thread watches the process's size. Near the limit it interrupts the main thread, which measures
+the cached objects, records the result in a file which outlives the process, and exits. If one namespace's
+objects take most of the memory twice, the next process pauses it (``client.paused_namespaces``). When
+the pause is over, the service restarts to try again.
 """
 
 from __future__ import annotations
@@ -17,10 +17,8 @@ import resource
 import signal
 import threading
 import time
-import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from types import FrameType
 from typing import Final, NoReturn
 
 import msgspec
@@ -83,6 +81,8 @@ class Guard:
 
     def __init__(self, path: Path, limit: int) -> None:
         self._path, self._limit = path, limit
+        self._statm = os.open("/proc/self/statm", os.O_RDONLY)
+        self._available = int(_EXIT_SHARE * limit) - self._memory_in_use()[0]
         self._thread_id = threading.get_ident()
         self._records = read_records(path, time.monotonic())
         self._resume_at = float("inf")
@@ -117,44 +117,43 @@ class Guard:
                 *(namespace, seconds, record.reason, self._path),
             )
 
-    def watch(self, stopped: threading.Event) -> None:
-        page = resource.getpagesize()
-        with open("/proc/self/statm", "rb", buffering=0) as statm:
-            while True:
-                _, resident, shared, _, _, mapped, _ = map(int, os.pread(statm.fileno(), 256, 0).split())
-                used = (resident - shared) * page
-                headroom = _EXIT_SHARE * self._limit - used
-                if headroom <= 0:
-                    signal.pthread_kill(self._thread_id, _EXIT_SIGNAL)
-                    return
-                if self._allocation_limits[0] == resource.RLIM_INFINITY:
-                    allowed = mapped * page + int(_ALLOCATION_SHARE * self._limit) - used
-                    with self._allocation_lock:
-                        if not self._is_exiting:
-                            resource.setrlimit(resource.RLIMIT_DATA, (allowed, self._allocation_limits[1]))
-                if time.monotonic() >= self._resume_at:
-                    log.info("Restarting to resume a paused namespace.")
-                    self._resume_at = float("inf")
-                    os.kill(os.getpid(), signal.SIGTERM)
-                if stopped.wait(min(max(headroom / _FASTEST_GROWTH, 0.01), 2.0)):
-                    return
+    def _memory_in_use(self) -> tuple[int, int]:
+        """Returns the private resident bytes, and the mapped ones."""
+        _, resident, shared, _, _, mapped, _ = map(int, os.pread(self._statm, 256, 0).split())
+        return (resident - shared) * resource.getpagesize(), mapped * resource.getpagesize()
 
-    def exit(self, frames: Iterable[FrameType]) -> NoReturn:
-        """Records and logs the suspect, and exits. ``frames`` start with the innermost."""
+    def watch(self, stopped: threading.Event) -> None:
+        while True:
+            used, mapped = self._memory_in_use()
+            headroom = _EXIT_SHARE * self._limit - used
+            if headroom <= 0:
+                signal.pthread_kill(self._thread_id, _EXIT_SIGNAL)
+                return
+            if self._allocation_limits[0] == resource.RLIM_INFINITY:
+                allowed = mapped + int(_ALLOCATION_SHARE * self._limit) - used
+                with self._allocation_lock:
+                    if not self._is_exiting:
+                        resource.setrlimit(resource.RLIMIT_DATA, (allowed, self._allocation_limits[1]))
+            if time.monotonic() >= self._resume_at:
+                log.info("Restarting to resume a paused namespace.")
+                self._resume_at = float("inf")
+                os.kill(os.getpid(), signal.SIGTERM)
+            if stopped.wait(min(max(headroom / _FASTEST_GROWTH, 0.01), 2.0)):
+                return
+
+    def exit(self) -> NoReturn:
+        """Records and logs the suspect, and exits."""
         try:
             signal.signal(_EXIT_SIGNAL, signal.SIG_IGN)
             with self._allocation_lock:
                 self._is_exiting = True
                 resource.setrlimit(resource.RLIMIT_DATA, self._allocation_limits)
             informers = list(informer.INFORMERS)
-            suspect = memory_blame.find_suspect(
+            namespace, reason = memory_blame.find_suspect(
                 ((item.resource.resource, obj) for item in informers for obj in item.lister.list()),
-                frames,
-                self._limit,
+                self._available,
                 spared=paused_namespaces.reasons,
-                is_listing=not all(item.has_synced for item in informers),
             )
-            namespace, reason = suspect or ("", "and found no namespace to be the cause")
             self._record(namespace, reason)
             log.critical(
                 "Restarting: this service reached its memory limit of %d MiB %s.", self._limit >> 20, reason
@@ -163,10 +162,10 @@ class Guard:
             os._exit(1)
 
 
-def _memory_error_in(error: BaseException) -> MemoryError | None:
+def _has_memory_error(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(_memory_error_in, error.exceptions)), None)
-    return error if isinstance(error, MemoryError) else None
+        return error.subgroup(MemoryError) is not None
+    return isinstance(error, MemoryError)
 
 
 @contextlib.contextmanager
@@ -180,13 +179,13 @@ def guard_memory(path: Path) -> Iterator[None]:
         os.ftruncate(crash_file, 0)
     faulthandler.enable(crash_file, all_threads=False)
     guard.pause_namespaces()
-    signal.signal(_EXIT_SIGNAL, lambda _, top: guard.exit(frame for frame, _ in traceback.walk_stack(top)))
+    signal.signal(_EXIT_SIGNAL, lambda *_: guard.exit())
     threading.Thread(target=guard.watch, args=(stopped,), name="memory-guard", daemon=True).start()
     try:
         yield
     except BaseException as error:
-        if (cause := _memory_error_in(error)) is not None:
-            guard.exit(reversed([frame for frame, _ in traceback.walk_tb(cause.__traceback__)]))
+        if _has_memory_error(error):
+            guard.exit()
         raise
     finally:
         stopped.set()

@@ -1,4 +1,4 @@
-"""A service that runs out of memory names the object, and pauses its namespace instead of looping."""
+"""A service that runs out of memory restarts, and pauses only a namespace whose objects have filled it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from control_plane.component_base import memory_guard
@@ -64,16 +65,20 @@ def run_to_exit(directory: Path, program: str, *arguments: str) -> tuple[int, st
         pytest.param("return b'x' * (500 << 20)", id="in-one-call"),
     ],
 )
-def test_object_that_is_expanded_is_named_and_its_namespace_paused_for_a_while(tmp_path: Path, statement):
-    program = EXPANDS.format(statement)
+def test_namespace_whose_object_is_on_the_stack_is_not_blamed(tmp_path: Path, statement):
     for _ in range(2):
-        code, log = run_to_exit(tmp_path, program)
-        assert code == 1 and "limit of 160 MiB while it processed the object tenant/huge" in log
-    (record,) = json.loads((tmp_path / "records.json").read_text()).values()
-    nearly_over = f"import time\nnow = time.monotonic\nend = {record['at']} + 299\n"
+        code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
+        assert code == 1 and "limit of 160 MiB and found no namespace to be the cause" in log
+    assert list(json.loads((tmp_path / "records.json").read_text())) == [""]
+
+
+def test_service_restarts_when_a_pause_is_over(tmp_path: Path):
+    record = memory_guard.Record(2, time.monotonic(), "for a test")
+    (tmp_path / "records.json").write_bytes(msgspec.json.encode({"tenant": record}))
+    nearly_over = f"import time\nnow = time.monotonic\nend = {record.at} + 299\n"
     nearly_over += "from control_plane.component_base import memory_guard\nstart = now()\n"
     nearly_over += "memory_guard.time = type('', (), {'monotonic': lambda: end + now() - start})\n"
-    code, log = run_to_exit(tmp_path, nearly_over + program)
+    code, log = run_to_exit(tmp_path, nearly_over + EXPANDS.format("sys.exit(2)"))
     assert code == 0 and "The namespace tenant is paused" in log
 
 
@@ -121,7 +126,7 @@ def test_scheduler_serves_other_namespaces_after_one_has_filled_its_memory(launc
 def test_service_does_not_run_on_while_its_record_is_written_to_a_slow_disk(tmp_path: Path):
     slow_disk = "import os, time\nos.fsync = lambda descriptor: time.sleep(0.5)\n"
     code, log = run_to_exit(tmp_path, slow_disk + EXPANDS.format(DECODES.format(1 << 20, 500)))
-    assert code == 1 and "while it processed the object tenant/huge" in log
+    assert code == 1 and "reached its memory limit" in log
 
 
 def test_crash_in_a_library_is_logged_by_the_next_process_which_lists_smaller_pages(tmp_path: Path):

@@ -56,3 +56,10 @@ def test_kubelet_keeps_only_a_part_of_a_finished_pod(monkeypatch: pytest.MonkeyP
     spec = {"containers": [{"name": "c", "env": [{"name": "A"}]}], "volumes": [{"name": "v"}]}
     (pod,) = cached_after(resources.PODS, named("tenant", spec=spec, status=status))
     assert (pod["spec"], pod["status"]) == ({"containers": [{"name": "c"}]}, status)
+
+
+@pytest.mark.parametrize("resource", [resources.SERVICES, resources.ENDPOINTS, resources.ENDPOINT_SLICES])
+def test_api_service_outlives_a_pause_of_its_namespace(monkeypatch: pytest.MonkeyPatch, resource) -> None:
+    monkeypatch.setitem(paused_namespaces.reasons, "default", "for a test")
+    api_service = {"metadata": {"namespace": "default", "name": "kubernetes", "resourceVersion": "2"}}
+    assert cached_after(resource, named("default"), api_service) == [api_service]
