@@ -65,7 +65,7 @@ _PREFIXES = (
     "eip.porter.kubesphere.io/",
     "protocol.porter.kubesphere.io/",
 )
-_ANY_NAMESPACE = "*"
+ANY_NAMESPACE = "*"
 
 
 def values_of(annotations: Mapping[str, str], spellings: Spellings) -> dict[str, str]:
@@ -120,7 +120,7 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True):
         return ""
 
     def _admits(self, namespace: str) -> bool:
-        return namespace == self.namespace or not self.namespaces.isdisjoint((namespace, _ANY_NAMESPACE))
+        return namespace == self.namespace or not self.namespaces.isdisjoint((namespace, ANY_NAMESPACE))
 
 
 def sharing_of(service: Object) -> Sharing:
@@ -129,7 +129,7 @@ def sharing_of(service: Object) -> Sharing:
     # Keys are easy to guess, so KubeForge's own does not cross tenants.
     key, namespaces = _first_value(annotations, (SHARING_KEY,)), ""
     if not key:
-        key, namespaces = _first_value(annotations, _SHARING_KEYS), _ANY_NAMESPACE
+        key, namespaces = _first_value(annotations, _SHARING_KEYS), ANY_NAMESPACE
     if not key:
         key, namespaces = (
             _first_value(annotations, _CILIUM_KEYS),

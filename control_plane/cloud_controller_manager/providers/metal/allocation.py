@@ -9,7 +9,7 @@ clients use, so those that a restored address contradicts are postponed until th
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -20,6 +20,7 @@ from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager import limits
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.metal.config import Pool
+from control_plane.cloud_controller_manager.providers.metal.sharing_index import SharingIndex
 
 POOL_ANNOTATION = load_balancer_annotations.POOL
 ADDRESSES_ANNOTATION = load_balancer_annotations.ADDRESSES
@@ -184,6 +185,9 @@ class Allocator:
         self._address_by_service_uid: dict[str, int] = {}
         self._users_by_address: dict[int, dict[str, tuple[str, Sharing]]] = {}
         """The name and sharing rules of each Service on an address, by UID."""
+        self._sharing_index = SharingIndex()
+        self._unused_addresses: dict[str, Iterator[int]] = {}
+        """By pool, where the search for a free address continues until one is released."""
 
     @property
     def has_addresses(self) -> bool:
@@ -233,8 +237,10 @@ class Allocator:
         """Records the Service's ports and key. It loses a shared address if they now conflict."""
         address = self._address_by_service_uid.get(meta.uid_of(service))
         if address is not None:
-            self.release(service)
-            if not self._conflict(service, address):
+            if self._conflict(service, address):
+                self.release(service)
+            else:
+                self._unassign_address(service)
                 self._assign_address(service, address)
 
     def allocate(self, service: Object) -> str:
@@ -258,13 +264,23 @@ class Allocator:
         return format_address(address)
 
     def release(self, service: Object) -> None:
-        address = self._address_by_service_uid.pop(meta.uid_of(service), None)
-        if address is not None:
-            del self._users_by_address[address][meta.uid_of(service)]
-            if not self._users_by_address[address]:
-                del self._users_by_address[address]
+        address = self._unassign_address(service)
+        if address is not None and address not in self._users_by_address:
+            self._unused_addresses.clear()
 
     # --
+
+    def _unassign_address(self, service: Object) -> int | None:
+        address = self._address_by_service_uid.pop(meta.uid_of(service), None)
+        if address is not None:
+            _, sharing = self._users_by_address[address].pop(meta.uid_of(service))
+            self._sharing_index.remove(address, sharing, self._pool_name(address))
+            if not self._users_by_address[address]:
+                del self._users_by_address[address]
+        return address
+
+    def _pool_name(self, address: int) -> str:
+        return next(pool.name for pool in self._pools if address in pool)
 
     def _request_of(self, service: Object) -> AddressRequest:
         request = parse_address_request(service, ipv6=self._is_ipv6)
@@ -289,6 +305,7 @@ class Allocator:
         self._address_by_service_uid[uid] = address
         user = (str(meta.key_of(service)), load_balancer_annotations.sharing_of(service))
         self._users_by_address.setdefault(address, {})[uid] = user
+        self._sharing_index.add(address, user[1], self._pool_name(address))
 
     def _conflict(self, service: Object, address: int, sharing: Sharing | None = None) -> str:
         """Returns why other Services keep this one from using an address, or ""."""
@@ -305,8 +322,8 @@ class Allocator:
         sharing = load_balancer_annotations.sharing_of(service)
         if not sharing.key:
             return None
-        in_pools = (address for address in self._users_by_address if any(address in pool for pool in pools))
-        shareable = (address for address in sorted(in_pools) if not self._conflict(service, address, sharing))
+        candidates = self._sharing_index.candidates(sharing, (pool.name for pool in pools))
+        shareable = (address for address in candidates if not self._conflict(service, address, sharing))
         return next(shareable, None)
 
     def _retainable_pools(self, request: AddressRequest) -> tuple[Pool, ...]:
@@ -346,7 +363,7 @@ class Allocator:
         if not pools:
             raise CloudError("no pool assigns addresses automatically; name a pool or an address")
         for pool in pools:
-            for address in pool:
+            for address in self._unused_addresses.setdefault(pool.name, iter(pool)):
                 if address not in self._users_by_address:
                     return address
         description = " and ".join(f"{pool.name} (all {len(pool)} in use)" for pool in pools)

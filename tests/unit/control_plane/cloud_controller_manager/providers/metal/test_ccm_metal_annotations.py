@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
 
-from control_plane.api.load_balancer_annotations import Sharing
+from control_plane.api.load_balancer_annotations import Sharing, sharing_of
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.metal import config
 from control_plane.cloud_controller_manager.providers.metal.allocation import Addresses
@@ -160,3 +161,49 @@ def test_work_for_services_with_one_sharing_key_grows_linearly(addresses, monkey
         addresses.allocate(service("a/more", {KEY: "k", IPS: FIRST}, "UDP"))
     assert addresses.allocate(services[0]) == (FIRST,)
     assert addresses.allocate(service("a/more", {KEY: "k"}, "UDP")) == (SECOND,)
+
+
+def large_pool() -> Addresses:
+    pools = (config.PoolSettings(name="large", addresses=("10.0.0.0/16",)),)
+    return Addresses(config.parse_pools(config.MetalConfiguration(pools=pools)))
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        pytest.param(lambda n: service(f"a/{n}", {KEY: f"k{n}"}), id="keys"),
+        pytest.param(lambda n: service(f"a/{n}", {KEY: "k"}), id="same-port"),
+        pytest.param(lambda n: service(f"n{n}/a", {CILIUM_KEY: "k"}, ports=[{"port": n}]), id="namespaces"),
+        pytest.param(
+            lambda n: service(
+                f"a/{n}", {KEY: "k"}, ports=[{"port": n}], **LOCAL | {"selector": {"n": str(n)}}
+            ),
+            id="selectors",
+        ),
+    ],
+)
+def test_work_for_services_that_cannot_share_grows_linearly(monkeypatch, build):
+    steps, conflict_with, contains = [], Sharing.conflict_with, config.Pool.__contains__
+    monkeypatch.setattr(Sharing, "conflict_with", lambda *pair: steps.append(1) or conflict_with(*pair))
+    monkeypatch.setattr(config.Pool, "__contains__", lambda *pair: steps.append(1) or contains(*pair))
+    addresses = large_pool()
+    assert len({addresses.allocate(build(number)) for number in range(1, 401)}) == 400
+    assert len(steps) < 10 * 400
+
+
+def test_service_gets_an_address_of_its_own_only_if_it_can_share_none():
+    generator, addresses, users = random.Random(1), large_pool(), {}
+    keys = [{KEY: "k"}, {CILIUM_KEY: "k"}, {CILIUM_KEY: "k", CILIUM_NAMESPACES: "a,b"}, {KEY: "l"}, {}]
+    for number in range(400):
+        if users and generator.random() < 0.4:
+            addresses.release(users.pop(generator.choice(list(users)))[1])
+        spec = {"ports": [{"port": generator.randrange(1, 5)}], **generator.choice([{}, {}, LOCAL])}
+        new = service(f"{generator.choice('abc')}/{number}", generator.choice(keys), **spec)
+        in_use = {address for address, _ in users.values()}
+        conflicts = {
+            address for address, old in users.values() if sharing_of(new).conflict_with(sharing_of(old))
+        }
+        users[number] = addresses.allocate(new), new
+        assert (
+            users[number][0] in in_use - conflicts if in_use - conflicts else users[number][0] not in in_use
+        )
