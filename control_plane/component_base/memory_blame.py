@@ -15,6 +15,8 @@ from control_plane.api.meta import Object, key_of
 
 #: The decoder shares keys up to this length between objects.
 _SHARED_KEY_LENGTH = 32
+#: Objects of this share of the memory explain most of it, with what a service derives from them.
+_MEMORY_SHARE = 1 / 3
 _NEVER_PAUSED = ("", "kube-system", "kube-public", "kube-node-lease")
 
 
@@ -26,7 +28,7 @@ class Suspect(NamedTuple):
 
 
 def find_suspect(cached: Iterable[tuple[str, Object]], available: int, spared: Iterable[str] = ()) -> Suspect:
-    """Blames a namespace only if its objects take more memory than everything else together.
+    """Blames a namespace only if its objects outweigh all others together, and explain the use of memory.
 
     ``cached`` has each object with its resource. ``available`` is the number of bytes by which the service
     could grow. System namespaces and ``spared`` are never blamed.
@@ -38,7 +40,10 @@ def find_suspect(cached: Iterable[tuple[str, Object]], available: int, spared: I
         sizes[key.namespace] += size
         largest[key.namespace] = max(largest.get(key.namespace, (0, "")), (size, f"{resource} {key}"))
     for namespace, size in sizes.most_common(1):
-        if size > available / 2 and namespace not in (*_NEVER_PAUSED, *spared):
+        if size > max(sizes.total() / 2, _MEMORY_SHARE * available) and namespace not in (
+            *_NEVER_PAUSED,
+            *spared,
+        ):
             return Suspect(
                 namespace,
                 f"with {size >> 20} MiB of objects from the namespace {namespace}, "

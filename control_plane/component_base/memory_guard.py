@@ -3,7 +3,7 @@
 The kernel's OOM killer says nothing about the cause, and the restarted service would load the same objects
 again. So a thread watches the process's size. Near the limit it interrupts the main thread, which measures
 the cached objects, records the result in a file which outlives the process, and exits. If one namespace's
-objects take most of the memory twice, the next process pauses it (``client.paused_namespaces``). When
+objects have filled the memory twice, the next process pauses it (``client.paused_namespaces``). When
 the pause is over, the service restarts to try again.
 """
 

@@ -1,4 +1,4 @@
-"""Only a namespace whose own objects take most of a service's memory is blamed."""
+"""Only a namespace whose own objects fill a service's memory is blamed."""
 
 from __future__ import annotations
 
@@ -22,19 +22,20 @@ def cached(**mebibytes: int):
     ("sizes", "blamed"),
     [
         ({"tenant": 60, "other": 30}, "tenant"),
-        ({"bystander": 1}, ""),
+        ({"tenant": 40, "other": 1}, "tenant"),
+        ({"bystander": 30}, ""),
         ({"largest": 40, "second": 30, "third": 25}, ""),
         ({"kube_system": 60, "bystander": 30}, ""),
         ({"paused": 60, "bystander": 30}, ""),
         ({}, ""),
     ],
 )
-def test_namespace_is_blamed_only_for_more_than_half_of_the_memory(sizes, blamed):
+def test_namespace_is_blamed_only_for_most_objects_and_much_of_the_memory(sizes, blamed):
     assert find_suspect(cached(**sizes), 100 * MIB, spared=["paused"]).namespace == blamed
 
 
 def test_largest_namespaces_are_named_if_none_is_blamed():
-    assert "a 40 MiB, b 30 MiB" in find_suspect(cached(a=40, b=30), 100 * MIB).reason
+    assert "a 40 MiB, b 30 MiB" in find_suspect(cached(a=40, b=30), 200 * MIB).reason
 
 
 @pytest.mark.parametrize(
