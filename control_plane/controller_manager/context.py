@@ -52,6 +52,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     max_endpoints_per_slice: int = 100
     mirroring_max_endpoints_per_subset: int = 1000
     disable_force_detach_on_timeout: bool = False
+    legacy_token_clean_up_period: float = 365 * 24 * 3600.0
     gateway: str = ""
     #: Whether the GenericWorkload feature gate is enabled.
     generic_workload: bool = False

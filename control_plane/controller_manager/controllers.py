@@ -18,6 +18,7 @@ from control_plane.controller_manager.access.cluster_roles import ClusterRoleAgg
 from control_plane.controller_manager.access.csr_approver import CsrApprover
 from control_plane.controller_manager.access.csr_cleaner import CsrCleaner
 from control_plane.controller_manager.access.csr_signer import CsrSigner
+from control_plane.controller_manager.access.legacy_token_cleaner import LegacyTokenCleaner
 from control_plane.controller_manager.access.pod_certificate_cleaner import PodCertificateRequestCleaner
 from control_plane.controller_manager.access.root_ca_publisher import RootCaPublisher
 from control_plane.controller_manager.access.service_accounts import ServiceAccountsController
@@ -173,6 +174,9 @@ CONTROLLERS: dict[str, Entry] = {
         "clusterrole-aggregation-controller", lambda context: ClusterRoleAggregationController(context).run
     ),
     "serviceaccount-token-controller": Entry("", lambda context: TokensController(context).run),
+    "legacy-serviceaccount-token-cleaner-controller": Entry(
+        "legacy-service-account-token-cleaner", lambda context: LegacyTokenCleaner(context).run
+    ),
     "persistentvolume-binder-controller": Entry(
         "persistent-volume-binder", lambda context: VolumeBinder(context).run
     ),
@@ -230,7 +234,6 @@ UNSUPPORTED_CONTROLLERS = frozenset(
         "cloud-node-lifecycle-controller",
         "storage-version-migrator-controller",
         "storageversion-garbage-collector-controller",
-        "legacy-serviceaccount-token-cleaner-controller",
     }
 )
 
@@ -303,6 +306,8 @@ def cannot_start_reason(name: str, options: Options) -> str:
         return "the GenericWorkload feature gate is not enabled"
     if name == "serviceaccount-token-controller" and not options.service_account_private_key_file:
         return "--service-account-private-key-file is not set"
+    if name == "legacy-serviceaccount-token-cleaner-controller" and options.legacy_token_clean_up_period <= 0:
+        return "--legacy-service-account-token-clean-up-period is not positive"
     if name in _PUBLISHERS and not options.root_ca_file:
         return "--root-ca-file is not set"
     return ""

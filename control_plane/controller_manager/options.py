@@ -26,6 +26,7 @@ def options_from_flags(values: Values) -> Options:
             "--node-cidr-mask-size-ipv4 and -ipv6"
         )
     leader_process.check_lease_timing(values)
+    clean_up_period = values.get_duration_seconds("legacy-service-account-token-clean-up-period")
     return Options(
         use_service_account_credentials=values.get_bool("use-service-account-credentials"),
         service_account_private_key_file=values.get_string("service-account-private-key-file"),
@@ -78,6 +79,7 @@ def options_from_flags(values: Values) -> Options:
         mirroring_max_endpoints_per_subset=_integer_flag_in_range(
             values, "mirroring-max-endpoints-per-subset", 1, _MAX_ENDPOINTS_PER_SLICE
         ),
+        legacy_token_clean_up_period=clean_up_period,
         gateway=values.get_string("gateway"),
         generic_workload=feature_gates.is_opt_in_gate_enabled(
             values.get_string_map("feature-gates"), "GenericWorkload"

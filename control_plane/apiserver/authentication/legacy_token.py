@@ -15,14 +15,14 @@ from datetime import UTC, datetime, timedelta
 from prometheus_client import REGISTRY, Metric
 from prometheus_client.core import CounterMetricFamily
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, legacy_tokens, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Store
 
 log = logging.getLogger(__name__)
 
-LAST_USED = "kubernetes.io/legacy-token-last-used"
-INVALID_SINCE = "kubernetes.io/legacy-token-invalid-since"
+LAST_USED = legacy_tokens.LAST_USED
+INVALID_SINCE = legacy_tokens.INVALID_SINCE
 WARNING = (
     "Use tokens from the TokenRequest API or manually created secret-based tokens instead of auto-generated "
     "secret-based tokens."

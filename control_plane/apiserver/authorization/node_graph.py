@@ -15,8 +15,11 @@ from typing import Any, Literal
 
 import msgspec
 
-from control_plane.api import node_storage, projection
+from control_plane.api import node_storage, pod_references, projection
 from control_plane.api.meta import Object
+from control_plane.api.pod_references import containers_of as containers_of
+from control_plane.api.pod_references import pod_config_maps as pod_config_maps
+from control_plane.api.pod_references import pod_secrets as pod_secrets
 from control_plane.apiserver.storage.interface import Event, Store
 
 Kind = Literal[
@@ -34,10 +37,8 @@ Kind = Literal[
 #: (kind, namespace, name)
 Vertex = tuple[str, str, str]
 MIRROR_ANNOTATION = "kubernetes.io/config.mirror"
-#: Volume sources of a pod with ``secretRef.name``.
-_POD_SECRET_REFS = ("cephfs", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos", "cinder")
-#: The same for PersistentVolumes, whose references can name a namespace.
-_VOLUME_SECRET_REFS = _POD_SECRET_REFS
+#: The volume types of PersistentVolumes with a ``secretRef``, which can name a namespace.
+_VOLUME_SECRET_REFS = pod_references.SECRET_REF_VOLUMES
 #: Secrets of a CSI volume that the kubelet reads (the others are read by controllers).
 _CSI_SECRET_REFS = ("nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef")
 
@@ -235,53 +236,7 @@ def pod_resource_claims(pod: Object) -> Iterator[str]:
         yield extended_claim_name
 
 
-def containers_of(spec: Object) -> Iterator[Object]:
-    for field in ("initContainers", "containers", "ephemeralContainers"):
-        yield from spec.get(field) or ()
-
-
-def pod_secrets(spec: Object) -> Iterator[str]:
-    for reference in spec.get("imagePullSecrets") or ():
-        if reference.get("name"):
-            yield reference["name"]
-    yield from _env_reference_names(spec, "secretRef", "secretKeyRef")
-    for volume in spec.get("volumes") or ():
-        if (volume.get("secret") or {}).get("secretName"):
-            yield volume["secret"]["secretName"]
-        if (volume.get("azureFile") or {}).get("secretName"):
-            yield volume["azureFile"]["secretName"]
-        for source in (volume.get("projected") or {}).get("sources") or ():
-            if (source.get("secret") or {}).get("name"):
-                yield source["secret"]["name"]
-        for volume_type in _POD_SECRET_REFS:
-            reference = (volume.get(volume_type) or {}).get("secretRef") or {}
-            if reference.get("name"):
-                yield reference["name"]
-        reference = (volume.get("csi") or {}).get("nodePublishSecretRef") or {}
-        if reference.get("name"):
-            yield reference["name"]
-
-
-def pod_config_maps(spec: Object) -> Iterator[str]:
-    yield from _env_reference_names(spec, "configMapRef", "configMapKeyRef")
-    for volume in spec.get("volumes") or ():
-        if (volume.get("configMap") or {}).get("name"):
-            yield volume["configMap"]["name"]
-        for source in (volume.get("projected") or {}).get("sources") or ():
-            if (source.get("configMap") or {}).get("name"):
-                yield source["configMap"]["name"]
-
-
-def _env_reference_names(spec: Object, env_from_key: str, key: str) -> Iterator[str]:
-    for container in containers_of(spec):
-        for source in container.get("envFrom") or ():
-            name = (source.get(env_from_key) or {}).get("name")
-            if name:
-                yield name
-        for variable in container.get("env") or ():
-            name = ((variable.get("valueFrom") or {}).get(key) or {}).get("name")
-            if name:
-                yield name
+_env_reference_names = pod_references.env_reference_names  # The table of released names refers to it.
 
 
 def volume_secrets(spec: Any) -> Iterator[tuple[str, str]]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from datetime import date
 
-from control_plane.api import errors
+from control_plane.api import errors, legacy_tokens
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable
@@ -19,7 +19,7 @@ from control_plane.lib.clock import Clock
 log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-system"
-NAME = "kube-apiserver-legacy-service-account-token-tracking"
+NAME = legacy_tokens.TRACKING_CONFIG_MAP
 _KEY = "since"
 _INTERVAL = 60.0
 

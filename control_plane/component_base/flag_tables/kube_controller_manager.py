@@ -107,9 +107,11 @@ _ACCESS: Final = (
     ),
     *with_help_heading(
         "Legacy-serviceaccount-token-cleaner-controller",
-        *mark_no_effect(
-            "legacy tokens are not cleaned up",
-            Flag("legacy-service-account-token-clean-up-period", "duration", 8760 * 3600.0),
+        Flag(
+            "legacy-service-account-token-clean-up-period",
+            "duration",
+            8760 * 3600.0,
+            "how long a legacy token is unused before it is invalidated, and again before it is deleted",
         ),
     ),
     *with_help_heading(
