@@ -285,6 +285,20 @@ SECTIONS = (
             "gateway.shared_client_cas": (
                 "The Secrets, as `namespace/name`, that `auth-tls-secret` can name from any namespace."
             ),
+            "gateway.exclusive_hosts": (
+                "A host name [belongs to the namespace](ingress.md#host-ownership) that claimed it first."
+            ),
+            "gateway.shared_hosts": (
+                "The host names that every namespace can use nevertheless. `*.example.com` shares all names "
+                "below that domain."
+            ),
+            "gateway.restrict_auth_urls": (
+                "An [`auth-url`](ingress-nginx.md#authentication) can only name a Service of its own "
+                "namespace, or one of `gateway.auth_url_hosts`."
+            ),
+            "gateway.auth_url_hosts": (
+                "The host names, wildcards and IPv4 addresses that every namespace's `auth-url` can name."
+            ),
             "gateway.trusted_proxies": (
                 "The addresses and CIDRs of [proxies](ingress.md#behind-another-proxy) whose "
                 "`X-Forwarded-For` and `X-Forwarded-Proto` are used."
@@ -321,6 +335,11 @@ SECTIONS = (
                 "The [hardening profile](hardening.md#hardening-profiles): `none`, `standard`, `baseline` "
                 "or `restricted`. Defaults to `standard`, or to `none` for clusters that are older than "
                 "this setting."
+            ),
+            "deny_external_ips": "Rejects new [`externalIPs`](hardening.md#external-ips) of Services.",
+            "clean_up_legacy_tokens": (
+                "Invalidates and then deletes unused [legacy service account "
+                "tokens](hardening.md#legacy-service-account-tokens)."
             ),
             "encryption_at_rest": (
                 "How Secrets are encrypted in the datastore. Follows `hardening` by default. To encrypt "

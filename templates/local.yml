@@ -30,3 +30,9 @@ all:
       # Serve Ingresses and Gateways on ports 80 and 443.
       gateway:
         enabled: true
+        exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
+        restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace
+
+      # Reject the externalIPs of Services, which can intercept traffic, and delete unused legacy tokens.
+      deny_external_ips: true
+      clean_up_legacy_tokens: true

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-from control_plane.lib.gateway import trusted_proxies
+from control_plane.lib.gateway import hosts, ingress_classes, trusted_proxies
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _PROXY_LISTS = ("trusted_proxies", "proxy_protocol_sources")
@@ -33,6 +33,10 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     default_certificate: str = ""
     external_names: bool | None = None
     shared_client_cas: tuple[str, ...] = ()
+    exclusive_hosts: bool = False
+    shared_hosts: tuple[str, ...] = ()
+    restrict_auth_urls: bool = False
+    auth_url_hosts: tuple[str, ...] = ()
     trusted_proxies: tuple[str, ...] = ()
     proxy_protocol_sources: tuple[str, ...] = ()
 
@@ -45,6 +49,10 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
             "kubeforge.io/default-certificate": self.default_certificate,
             "kubeforge.io/external-names": {True: "true", False: "false", None: ""}[self.external_names],
             "kubeforge.io/shared-client-cas": ",".join(self.shared_client_cas),
+            ingress_classes.EXCLUSIVE_HOSTS: "true" if self.exclusive_hosts else "",
+            ingress_classes.SHARED_HOSTS: ",".join(self.shared_hosts),
+            ingress_classes.RESTRICT_AUTH_URLS: "true" if self.restrict_auth_urls else "",
+            ingress_classes.AUTH_URL_HOSTS: ",".join(self.auth_url_hosts),
         }
         return {key: value for key, value in annotations.items() if value}
 
@@ -74,6 +82,12 @@ def validate_settings(
     for name in settings.shared_client_cas:
         if not _is_secret_name(name):
             yield "shared_client_cas", f"{name!r} is not a Secret as namespace/name, such as pki/client-ca"
+    for name, switch in (("shared_hosts", "exclusive_hosts"), ("auth_url_hosts", "restrict_auth_urls")):
+        if getattr(settings, name) and not getattr(settings, switch):
+            yield name, f"requires gateway.{switch}: true; set that, or remove this"
+        for host in getattr(settings, name):
+            if not hosts.is_valid_hostname(host):
+                yield name, f"{host!r} is not a host name; write one such as a.example.com or *.example.com"
     for name in _PROXY_LISTS:
         direct_clients = clients if clients and name == "proxy_protocol_sources" else {}
         for text in getattr(settings, name):

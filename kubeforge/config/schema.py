@@ -83,6 +83,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     manage_firewall: bool = True
     metrics_server: bool = True
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
+    deny_external_ips: bool = False
+    clean_up_legacy_tokens: bool = False
     encryption_at_rest: Literal["", "none", "aescbc", "secretbox"] = ""
     cgroup_driver: Literal["", "systemd", "cgroupfs"] = ""
     pki: pki.PkiSettings = pki.PkiSettings()

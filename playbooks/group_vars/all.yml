@@ -132,6 +132,7 @@ kube_apiserver_extra_flags: "{{ kubeforge_flags['kube-apiserver'] | default({}) 
 kube_apiserver_encryption_at_rest: "{{ kubeforge_encryption_at_rest }}"
 kube_apiserver_shared_host: "{{ kubeforge_shared_host | default(false) }}"
 kube_apiserver_extra_files: "{{ kubeforge_adopted_files | default([]) }}"
+kube_apiserver_deny_external_ips: "{{ kubeforge_deny_external_ips | default(false) }}"
 kube_apiserver_hardened: "{{ kubeforge_hardened }}"
 kube_apiserver_verify_kubelets: "{{ kubeforge_verify_kubelets }}"
 
@@ -152,6 +153,7 @@ kube_controller_manager_node_cidr_mask_size_ipv6: "{{ kubeforge_node_cidr_mask_s
 kube_controller_manager_service_cluster_ip_range: "{{ kubeforge_service_cidr }}"
 kube_controller_manager_feature_gates: "{{ kubeforge_feature_gates }}"
 kube_controller_manager_log_verbosity: "{{ kubeforge_log_verbosity }}"
+kube_controller_manager_clean_up_legacy_tokens: "{{ kubeforge_clean_up_legacy_tokens | default(false) }}"
 kube_controller_manager_gateway: "{{ kubeforge_gateway.mode | default('') }}"
 kube_controller_manager_extra_flags: "{{ kubeforge_flags['kube-controller-manager'] | default({}) }}"
 

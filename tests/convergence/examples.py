@@ -59,7 +59,9 @@ FEATURES = {
     "default-deny-firewall": Feature(),
     "second-load-balancer": Feature({"api.vip_interface": "eth0"}),
     "unmanaged-firewall": Feature({"manage_firewall": False}),
-    "restricted": Feature({"hardening": "restricted"}),
+    "restricted": Feature(
+        {"hardening": "restricted", "deny_external_ips": True, "clean_up_legacy_tokens": True}
+    ),
     "not-hardened": Feature({"hardening": "none", "encryption_at_rest": "aescbc"}),
     "vxlan": Feature({"network.mode": "vxlan", "network.mtu": 1400, "network.vxlan_port": 4790}),
     "iptables": Feature({"proxy_mode": "iptables", "proxy_config": {"conntrack": {"min": 262144}}}),
@@ -93,6 +95,10 @@ FEATURES = {
             "gateway.trusted_proxies": ["203.0.113.0/24"],
             "gateway.proxy_protocol_sources": ["203.0.113.10"],
             "gateway.shared_client_cas": ["default/client-ca"],
+            "gateway.exclusive_hosts": True,
+            "gateway.shared_hosts": ["*.shared.example"],
+            "gateway.restrict_auth_urls": True,
+            "gateway.auth_url_hosts": ["sso.example"],
         }
     ),
     "dns": Feature(

@@ -43,6 +43,7 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import OWNER_INDEX, index_by_controller
 from control_plane.controller_manager.service import gateway_nodes, gateway_objects, ingress_controller
 from control_plane.controller_manager.service.certificate_rbac import CertificateAccess
+from control_plane.controller_manager.service.host_records import HostRecords, remove_records
 from control_plane.lib.gateway import gateway_api, kinds
 
 log = logging.getLogger(__name__)
@@ -56,7 +57,8 @@ _STALE_CACHE_RETRY, _ERROR_RETRY = 0.2, 5.0
 class GatewayApiController:
     """Reconciles GatewayClasses, Gateways, routes and policies.
 
-    Without ``--gateway``, it deletes the GatewayClass, and ``IngressController`` removes the rest.
+    Without ``--gateway``, it deletes the GatewayClass and the records of hosts, and ``IngressController``
+    removes the rest.
     """
 
     def __init__(self, context: ControllerContext) -> None:
@@ -72,7 +74,8 @@ class GatewayApiController:
         self._recorder = context.recorder("gateway")
         self._reported_rejections: set[tuple[str, str]] = set()
         informers = context.informers
-        self._gateway_api_informers = Kinds(context.client, informers, context.clock, self._enqueue_sync)
+        self._gateway_api_informers = Kinds(context.client, informers, context.clock, self._on_gateway_object)
+        self._host_records = HostRecords(context, self._gateway_api_informers, self._enqueue_sync)
         self._service_informer: Informer[v1.Service] = informers.informer(SERVICES)
         self._slice_informer: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
         self._slice_informer.add_index(OWNER_INDEX, index_by_controller)
@@ -99,6 +102,10 @@ class GatewayApiController:
 
     def _enqueue_sync(self, _: Mapping[str, Any]) -> None:
         self._controller.enqueue(_SYNC)
+
+    def _on_gateway_object(self, item: Object) -> None:
+        self._host_records.enqueue(item)
+        self._enqueue_sync(item)
 
     def _on_slice(self, item: v1.EndpointSlice) -> None:
         if _is_managed(item):
@@ -138,6 +145,8 @@ class GatewayApiController:
             group.create_task(self._gateway_api_informers.run(), name="kinds")
             group.create_task(self._config_map_watches.run(), name="config-maps")
             await self._gateway_api_informers.wait_for_sync()
+            group.create_task(self._host_records.run(), name="host-records")
+            await self._host_records.wait_for_decision()
             group.create_task(self._controller.run(), name="gateway-api")
 
     async def _delete_gateway_class(self) -> None:
@@ -151,6 +160,7 @@ class GatewayApiController:
     async def reconcile(self, _: str) -> float | None:
         if not self._gateway_mode:
             await self._delete_gateway_class()
+            await remove_records(self._client)
             return None
         objects = self._gateway_api_informers.objects_by_resource()
         if kinds.CLASSES not in objects:
@@ -175,6 +185,7 @@ class GatewayApiController:
                 config_maps=self._config_map_watches.cached_objects(),
                 slices_of=lambda namespace, name: (),
                 port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
+                refused_hosts=self._host_records.refused,
             ),
         )
         nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())

@@ -13,6 +13,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
+import msgspec
+
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
@@ -29,6 +31,7 @@ from control_plane.api.resources import (
     ENDPOINT_SLICES,
     INGRESS_CLASSES,
     INGRESSES,
+    NAMESPACES,
     NODES,
     ROLE_BINDINGS,
     ROLES,
@@ -41,7 +44,7 @@ from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateAccess
-from control_plane.lib.gateway import ingress, ingress_classes
+from control_plane.lib.gateway import host_claims, ingress, ingress_classes
 from control_plane.lib.gateway.nginx import htpasswd
 
 SHARED_OBJECTS_KEY, PROBLEMS_KEY = ":offer", ":faults"
@@ -117,6 +120,7 @@ class IngressController:
         self._slice_informer: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
         self._ingress_informer = informers.informer(INGRESSES)
         self._node_informer: Informer[v1.Node] = informers.informer(NODES)
+        self._namespace_informer = informers.informer(NAMESPACES)
         self._secret_informer = informers.informer(
             SECRETS, transform=strip_unneeded_secret_data, field_selector=EXCLUDE_HELM_SECRETS
         )
@@ -130,6 +134,7 @@ class IngressController:
         )
         self._service_informer.on_change(self._on_service)
         self._slice_informer.on_change(self._on_slice)
+        self._namespace_informer.on_change(lambda _: self._controller.enqueue(PROBLEMS_KEY))
         self._secret_informer.on_change(lambda _: self._controller.enqueue(PROBLEMS_KEY))
 
     async def run(self) -> None:
@@ -143,6 +148,7 @@ class IngressController:
             self._service_informer,
             self._slice_informer,
             self._node_informer,
+            self._namespace_informer,
         ):
             await informer.wait_for_sync()
         await self._ingress_informer.wait_for_sync()
@@ -302,6 +308,12 @@ class IngressController:
             },
             lambda namespace, name: (),
         )
+        # The hosts of Gateways are known from the Namespaces, once they are recorded there.
+        namespaces = self._namespace_informer.lister.list()
+        hosts = await asyncio.to_thread(
+            host_claims.decide, cluster.ingresses, cluster.classes, {}, namespaces
+        )
+        cluster = msgspec.structs.replace(cluster, refused_hosts=hosts.refused)
         problems = (await asyncio.to_thread(ingress.compile_ingresses, cluster)).faults
         for problem in problems:
             if (uid_of(problem.about), problem.reason, problem.message) not in self._reported_problems:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.lib.gateway import limits
-from control_plane.lib.gateway.model import Backend, Endpoint, Protocol
+from control_plane.lib.gateway.model import Backend, Endpoint, Protocol, ServicePort
 
 #: Each backend keeps this many endpoints, whatever the budget for servers.
 MIN_ENDPOINTS = 4
@@ -46,6 +46,7 @@ def build_backend(
         f"{meta['namespace']}_{meta['name']}_{port['port']}",
         next(filter(None, by_family), ()),
         protocol,
+        source=ServicePort(key_of(service), port["port"]),
     )
 
 
@@ -95,11 +96,11 @@ class ServiceBackends:
     def find_port(self, service: Object, backend_port: Object) -> Object | None:
         """As ``find_service_port``."""
         if (key := key_of(service)) not in self._ports:
-            ports = reversed((service.get("spec") or {}).get("ports") or ())
+            listed = (service.get("spec") or {}).get("ports") or ()
+            ports = [port for port in reversed(listed) if port.get("protocol", "TCP") == "TCP"]
             self._ports[key] = {name: port for port in ports for name in (port.get("name"), port.get("port"))}
         wanted = backend_port.get("name") or backend_port.get("number")
-        port = self._ports[key].get(wanted) if wanted else None
-        return port if port and port.get("protocol", "TCP") == "TCP" else None
+        return self._ports[key].get(wanted) if wanted else None
 
     def backend(self, service: Object, port: Object) -> Backend:
         """As ``build_backend``. A namespace that has used up its servers gets a few for each further port."""

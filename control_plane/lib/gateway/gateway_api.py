@@ -30,8 +30,10 @@ from control_plane.lib.gateway import (
 )
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States, sort_key
 from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
+from control_plane.lib.gateway.host_ownership import HostUse
 from control_plane.lib.gateway.listeners import Listener
 from control_plane.lib.gateway.model import (
+    ANY,
     Backend,
     Certificate,
     Choice,
@@ -72,6 +74,8 @@ class Cluster(msgspec.Struct, frozen=True):
     slices_of: SlicesOf
     port_of: Callable[[ObjectKey, int], int] | None = None
     rejected: frozenset[str] = frozenset()
+    refused_hosts: frozenset[HostUse] = frozenset()
+    has_exclusive_hosts: bool = False
 
 
 class ListenerSetVerdict(msgspec.Struct, frozen=True):
@@ -252,6 +256,8 @@ class _Planner:
         self._attached_route_counts: Counter[tuple[Owner, str]] = Counter()
         self._route_matches: dict[tuple[int, str], dict[str, list[route_rules.Match]]] = {}
         """Matches by port and listener hostname, and then by route hostname."""
+        self._owned_hosts: dict[int, dict[str, set[str]]] = {}
+        """With exclusive hosts, the routes' hostnames by port and by the namespace of their listener."""
         self._route_states_by_choice: dict[tuple[str, Choice], list[States]] = {}
 
     def plan(self) -> Outcome:
@@ -271,6 +277,7 @@ class _Planner:
             ports,
             self._pems_by_secret,
             over_budget,
+            self._cluster.refused_hosts,
         )
         labels = {name_of(namespace): labels_of(namespace) for namespace in self._cluster.namespaces}
         by_gateway = listener_sets.group_by_gateway(self._cluster.objects.get(kinds.LISTENER_SETS, ()))
@@ -347,12 +354,13 @@ class _Planner:
     ) -> list[RouteVerdict]:
         """Attaches the routes that fit into the budget. The others fail closed."""
         decisions: dict[tuple[Owner, str, str], bool] = {}
+        refused = self._cluster.refused_hosts
         routes = [
             (route, parents, self._rule_variants(route, parents))
             for resource in kinds.ROUTES
             for item in sorted(self._cluster.objects.get(resource, ()), key=sort_key)
             if (route := {**item, "kind": resource.kind})
-            and (parents := route_attachment.resolve_parent_refs(route, by_owner, labels, decisions))
+            and (parents := route_attachment.resolve_parent_refs(route, by_owner, labels, decisions, refused))
         ]
         demands = [
             route_budget.RouteDemand(
@@ -428,6 +436,9 @@ class _Planner:
                     self._backend_tls_policies.record_gateway_backends(
                         listener.gateway, variant_rules.services
                     )
+                if self._cluster.has_exclusive_hosts:
+                    by_namespace = self._owned_hosts.setdefault(listener.port, {})
+                    by_namespace.setdefault(listener.owner.key.namespace, set()).update(set(names) - {ANY})
                 self._backends |= variant_rules.backends
                 self._traffic_splits |= variant_rules.splits
                 for host in names if variant_rules.matches or states["Accepted"].is_true else ():
@@ -463,7 +474,11 @@ class _Planner:
             public=port_listeners[0].public,
             protocol=protocol,
             places=virtual_hosts.build_virtual_hosts(by_listener, is_stream=protocol in _STREAMS),
-            certificates=tuple(server_names.listener_certificates(port_listeners, self._pems_by_secret)),
+            certificates=tuple(
+                server_names.listener_certificates(
+                    port_listeners, self._pems_by_secret, self._owned_hosts.get(port)
+                )
+            ),
             clients=port_listeners[0].clients,
         )
 

@@ -31,6 +31,22 @@ def wildcard_for(host: str) -> str:
     return f"*.{host.partition('.')[2]}"
 
 
+def www_counterpart(host: str) -> str:
+    """Returns the name that ``from-to-www-redirect`` redirects to the host."""
+    return host.removeprefix("www.") if host.startswith("www.") else f"www.{host}"
+
+
+def covering_wildcards(host: str) -> list[str]:
+    """Returns the other wildcards that cover a name at any depth, the most specific first."""
+    labels = host.removeprefix("*").split(".")
+    return [".".join(("*", *labels[start:])) for start in range(1 + host.startswith("*"), len(labels))]
+
+
+def is_listed(host: str, names: frozenset[str]) -> bool:
+    """Whether an administrator's list has the host, or a wildcard that covers it."""
+    return bool(names) and not names.isdisjoint((host, *covering_wildcards(host)))
+
+
 def pattern_covers_host(pattern: str, host: str) -> bool:
     """Whether ``pattern`` matches everything that ``host``, which may be a wildcard, matches."""
     if pattern in (ANY, host):

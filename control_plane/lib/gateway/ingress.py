@@ -1,7 +1,8 @@
 """Compiles Ingresses into the routing model.
 
 The older Ingress wins a conflict over a path. A host belongs to the namespace of its oldest Ingress, which
-decides its default backend and, before any other, its certificate.
+decides its default backend and, before any other, its certificate. ``host_ownership`` can keep all other
+namespaces off it.
 
 Source: k8s.io/api/networking/v1, and ingress-nginx for unspecified behaviour: requests never fall back to the
 paths of a less specific host, ``ImplementationSpecific`` means ``Prefix``, and hosts with a certificate
@@ -27,6 +28,7 @@ from control_plane.lib.gateway import (
     limits,
 )
 from control_plane.lib.gateway import hosts as host_names
+from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.ingress_backends import RESTRICTION_REASON
 from control_plane.lib.gateway.ingress_selection import LEGACY_CLASS_ANNOTATION as LEGACY_CLASS_ANNOTATION
 from control_plane.lib.gateway.ingress_selection import Cluster as Cluster
@@ -65,12 +67,14 @@ def _path_key(ingress: Object, host: str, path: Object) -> tuple[str, ...]:
 
 def compile_ingresses(cluster: Cluster) -> Plan:
     """Compiles all Ingresses. If some fail unexpectedly, it starts over with those rejected."""
+    cluster, conflicts = ingress_selection.drop_refused_rules(cluster)
     cluster, errors = ingress_selection.apply_budget(cluster)
     while True:
         error_count = len(errors)
         compiled_plan = _Planner(cluster, errors).build_plan()
         if len(errors) == error_count:
-            return msgspec.structs.replace(compiled_plan, faults=(*compiled_plan.faults, *errors.values()))
+            faults = (*conflicts, *compiled_plan.faults, *errors.values())
+            return msgspec.structs.replace(compiled_plan, faults=faults)
 
 
 class _Planner:
@@ -86,6 +90,7 @@ class _Planner:
         self._certificate_selector = ingress_tls.Certificates(cluster.secrets, self._problems)
         self._class_settings = ingress_classes.read(cluster.classes)
         self._backend_builder.host_options.shared_client_cas = self._class_settings.shared_client_cas
+        self._backend_builder.auth_url_hosts = self._class_settings.auth_url_hosts
         if self._class_settings.default_certificate:
             self._certificate_selector.set_default_certificate(self._class_settings.default_certificate)
         self._passthrough_by_host: dict[str, tuple[Object, str]] = {}
@@ -322,13 +327,16 @@ class _Planner:
             while aliases:
                 if self._reserve_alias(ingress, host, alias := aliases.pop()):
                     self._host_by_alias[alias] = host
-            www_alias = host.removeprefix("www.") if host.startswith("www.") else f"www.{host}"
+            www_alias = host_names.www_counterpart(host)
             if opts.www_redirect and "*" not in host and self._reserve_alias(ingress, host, www_alias):
                 target = directives.redirect_backend(308, f"$scheme://{host}$request_uri")
                 self._host_owners[www_alias] = namespace_of(ingress)
                 self._routes[www_alias] = {("/", True): Route("/", True, self._output.add_backend(target))}
 
     def _reserve_alias(self, ingress: Object, host: str, alias: str) -> bool:
+        if HostUse(namespace_of(ingress), alias) in self._cluster.refused_hosts:
+            self._add_problem(ingress, "HostConflict", refusal_message([alias]))
+            return False
         if alias == ANY or alias in self._routes or alias in self._host_by_alias:
             self._add_problem(
                 ingress, "Conflict", f"host {alias} is already served, so it does not lead to {host}"

@@ -11,8 +11,8 @@ from collections.abc import Hashable, Iterable, Mapping
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
+from control_plane.lib.gateway import auth_urls, ingress_hosts, limits
 from control_plane.lib.gateway import hosts as host_names
-from control_plane.lib.gateway import ingress_hosts, limits
 from control_plane.lib.gateway.annotations import Effect, classify
 from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
 from control_plane.lib.gateway.model import FORBIDDEN, Backend, Endpoint, Fault, content_hash
@@ -44,6 +44,8 @@ class Backends:
         self.host_options = ingress_hosts.Hosts(secrets)
         self.external_name_ingresses: set[ObjectKey] = set()
         """The Ingresses that can use ExternalName Services."""
+        self.auth_url_hosts: frozenset[str] | None = None
+        """The hosts that an auth-url can name besides its namespace's Services, or None for all."""
         self.fallback_rules: dict[str, str] = {}
         """By backend, the frontend's rule that replaces it while it has no endpoints."""
         self.denied_ingresses: set[ObjectKey] = set()
@@ -184,7 +186,9 @@ class Backends:
         if base_backend.external_name:
             return ""
         return self.output.add_backend(
-            Backend(f"{base_backend.name}_passthrough", base_backend.endpoints, "tcp")
+            Backend(
+                f"{base_backend.name}_passthrough", base_backend.endpoints, "tcp", source=base_backend.source
+            )
         )
 
     def _backend_variant(
@@ -206,6 +210,8 @@ class Backends:
                 location.path if canary_role else directives.path_variant(location.options, location.path),
             )
             if variant not in self._variants:
+                if self.auth_url_hosts is not None:
+                    location = auth_urls.restrict(location, scope[0], self.auth_url_hosts, self._services)
                 backend = directives.backend_for_location(base_backend, location, self.output, canary_role)
                 self._variants[variant] = self.output.add_backend(backend)
             return self._variants[variant]
@@ -267,7 +273,7 @@ class Backends:
         if opts.service_upstream and spec.get("clusterIP") not in (None, "", "None"):
             address = (Endpoint(spec["clusterIP"], port["port"]),)
             return msgspec.structs.replace(
-                resolved_backend, name=f"{resolved_backend.name}_upstream", endpoints=address
+                resolved_backend, name=f"{resolved_backend.name}_upstream", endpoints=address, source=None
             )
         return resolved_backend
 

@@ -17,6 +17,13 @@ DEFAULT_CERTIFICATE = "kubeforge.io/default-certificate"
 EXTERNAL_NAMES = "kubeforge.io/external-names"
 #: The Secrets, as ``namespace/name`` and separated by commas, that any Ingress can use as its client CA.
 SHARED_CLIENT_CAS = "kubeforge.io/shared-client-cas"
+#: ``true`` if a host name belongs to the namespace that claimed it first.
+EXCLUSIVE_HOSTS = "kubeforge.io/exclusive-hosts"
+#: The host names and wildcards, separated by commas, that every namespace can use nevertheless.
+SHARED_HOSTS = "kubeforge.io/shared-hosts"
+#: ``true`` if an ``auth-url`` can only name a Service of its namespace, or one of ``AUTH_URL_HOSTS``.
+RESTRICT_AUTH_URLS = "kubeforge.io/restrict-auth-urls"
+AUTH_URL_HOSTS = "kubeforge.io/auth-url-hosts"
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -28,6 +35,10 @@ class Classes(msgspec.Struct, frozen=True):
     external_names: frozenset[str]
     """The classes that can use ExternalName Services."""
     shared_client_cas: frozenset[str] = frozenset()
+    exclusive_hosts: bool = False
+    shared_hosts: frozenset[str] = frozenset()
+    auth_url_hosts: frozenset[str] | None = None
+    """None if an ``auth-url`` can name any host."""
 
 
 def read(classes: Iterable[Object]) -> Classes:
@@ -36,6 +47,9 @@ def read(classes: Iterable[Object]) -> Classes:
 
     def annotation_value(key: str) -> str:
         return next((entry[key] for entry in annotations if entry.get(key)), "")
+
+    def annotation_items(key: str) -> frozenset[str]:
+        return frozenset(annotation_value(key).replace(",", " ").split())
 
     replaced_classes = frozenset(
         name for entry in annotations for name in entry.get(ALSO_SERVES, "").replace(",", " ").split()
@@ -49,5 +63,8 @@ def read(classes: Iterable[Object]) -> Classes:
         {"true": class_names, "false": frozenset[str]()}.get(
             annotation_value(EXTERNAL_NAMES), replaced_classes
         ),
-        frozenset(annotation_value(SHARED_CLIENT_CAS).replace(",", " ").split()),
+        annotation_items(SHARED_CLIENT_CAS),
+        annotation_value(EXCLUSIVE_HOSTS) == "true",
+        annotation_items(SHARED_HOSTS),
+        annotation_items(AUTH_URL_HOSTS) if annotation_value(RESTRICT_AUTH_URLS) == "true" else None,
     )

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
 from control_plane.lib.gateway import budget, ingress_budget, ingress_classes, limits
 from control_plane.lib.gateway.endpoint_selection import SlicesOf
+from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.model import Fault
 from control_plane.lib.gateway.nginx import options
 
@@ -23,10 +24,11 @@ class Cluster(msgspec.Struct, frozen=True):
 
     ingresses: tuple[Object, ...]
     classes: tuple[Object, ...]
-    services: dict[ObjectKey, Object]
+    services: Mapping[ObjectKey, Object]
     secrets: dict[ObjectKey, Object]
     slices_of: SlicesOf
     rejected: frozenset[str] = frozenset()
+    refused_hosts: frozenset[HostUse] = frozenset()
 
 
 def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
@@ -110,3 +112,22 @@ def apply_budget(cluster: Cluster) -> tuple[Cluster, dict[ObjectKey, Fault]]:
     }
     remaining = tuple(item for item in ingresses if namespace_of(item) not in closed_namespaces)
     return msgspec.structs.replace(cluster, ingresses=remaining), errors
+
+
+def drop_refused_rules(cluster: Cluster) -> tuple[Cluster, list[Fault]]:
+    """Removes the rules for other namespaces' hosts, and the Ingresses that have no other."""
+    if not cluster.refused_hosts:
+        return cluster, []
+    remaining, faults = [], []
+    for ingress in managed_ingresses(cluster.ingresses, cluster.classes):
+        rules = (ingress.get("spec") or {}).get("rules") or ()
+        hosts = {str(rule.get("host")) for rule in rules}
+        refused = {host for host in hosts if HostUse(namespace_of(ingress), host) in cluster.refused_hosts}
+        if not refused:
+            remaining.append(ingress)
+            continue
+        faults.append(Fault(ingress, "HostConflict", refusal_message(refused)))
+        # Without any rule, its default backend would serve all unknown hosts.
+        if own_rules := [rule for rule in rules if rule.get("host") not in refused]:
+            remaining.append({**ingress, "spec": {**ingress["spec"], "rules": own_rules}})
+    return msgspec.structs.replace(cluster, ingresses=tuple(remaining)), faults

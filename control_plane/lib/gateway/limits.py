@@ -38,6 +38,8 @@ CLUSTER_SECRETS: Final = 20_000
 #: An endpoint is a server in each backend of its Service.
 NAMESPACE_SERVERS: Final = 50_000
 CLUSTER_SERVERS: Final = 150_000
+#: The names in a Namespace's record of its hosts. All annotations together can have 256 KiB.
+OWNED_HOSTS_BYTES: Final = 192 * 1024
 #: Processes that a reload has replaced, and that still have connections.
 OLD_PROCESSES: Final = 12
 #: Character comparisons, in the worst case, for one lookup of a request.

@@ -15,6 +15,7 @@ from control_plane.api import selectors
 from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.lib.gateway.client_certificates import PortValidation, Validations
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States
+from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.model import ANY, ClientValidation
 from control_plane.lib.gateway.references import Owner, Problem, References
@@ -63,10 +64,13 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
 
     def allows_route_namespace(self, namespace: str, labels: Mapping[str, str]) -> bool:
         """Whether routes of a namespace may be attached."""
-        allowed_namespaces = (self.spec.get("allowedRoutes") or {}).get("namespaces") or {}
-        return is_namespace_allowed(
-            {"from": "Same", **allowed_namespaces}, self.owner.key.namespace, namespace, labels
-        )
+        return allows_routes(self.spec, self.owner.key.namespace, namespace, labels)
+
+
+def allows_routes(spec: Object, owner_namespace: str, namespace: str, labels: Mapping[str, str]) -> bool:
+    """Whether a listener of the namespace ``owner_namespace`` admits the routes of ``namespace``."""
+    allowed_namespaces = (spec.get("allowedRoutes") or {}).get("namespaces") or {}
+    return is_namespace_allowed({"from": "Same", **allowed_namespaces}, owner_namespace, namespace, labels)
 
 
 def is_namespace_allowed(
@@ -143,7 +147,9 @@ class Reader:
         ports: Ports,
         pems: dict[ObjectKey, bytes],
         over_budget: Mapping[Owner, str] | None = None,
+        refused_hosts: frozenset[HostUse] = frozenset(),
     ) -> None:
+        self._refused_hosts = refused_hosts
         self._over_budget = over_budget or {}
         self._reference_resolver = references
         self._client_validations = validations
@@ -163,7 +169,7 @@ class Reader:
             if listener.is_accepted
         ]
         counts = Counter(
-            (spec["port"], protocol_info[0], _listener_hostname(spec))
+            (spec["port"], protocol_info[0], listener_hostname(spec))
             for spec, protocol_info in zip(specs, protocols, strict=True)
             if protocol_info
         )
@@ -179,10 +185,12 @@ class Reader:
                 problem = Problem("PortUnavailable", self._over_budget[owner])
             elif protocol_info is None:
                 problem = Problem("UnsupportedProtocol", f"protocol {spec['protocol']} is not supported")
+            elif HostUse(owner.key.namespace, listener_hostname(spec), owner, True) in self._refused_hosts:
+                problem = Problem("HostnameConflict", refusal_message([listener_hostname(spec)]))
             elif (port_protocols := protocols_by_port[spec["port"]]) != {protocol_info[0]}:
                 protocol_names = " and ".join(sorted({*port_protocols, protocol_info[0]}))
                 problem = Problem("ProtocolConflict", f"port {spec['port']} cannot serve {protocol_names}")
-            elif counts[spec["port"], protocol_info[0], _listener_hostname(spec)] > 1:
+            elif counts[spec["port"], protocol_info[0], listener_hostname(spec)] > 1:
                 message = f"two listeners have port {spec['port']} and this hostname"
                 problem = Problem("HostnameConflict", message)
             else:
@@ -241,7 +249,7 @@ class Reader:
             public=spec["port"],
             port=port,
             protocol=protocol,
-            host=_listener_hostname(spec),
+            host=listener_hostname(spec),
             kinds=() if problem else tuple(kinds),
             certificates=tuple(certificates),
             clients=validation.clients,
@@ -249,8 +257,11 @@ class Reader:
         )
 
 
-def _listener_hostname(spec: Object) -> str:
+def listener_hostname(spec: Object) -> str:
     return str(spec.get("hostname") or ANY).lower()
+
+
+_listener_hostname = listener_hostname  # The table of released names refers to it.
 
 
 def _tls_mode(spec: Object) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -52,6 +52,13 @@ class Tls(msgspec.Struct, frozen=True):
     certificate: str = ""
 
 
+class ServicePort(NamedTuple):
+    """The origin of a backend's endpoints."""
+
+    service: ObjectKey
+    port: int
+
+
 class Backend(msgspec.Struct, frozen=True):
     """A Service port with its sorted endpoints, their protocol and optional TLS.
 
@@ -69,6 +76,8 @@ class Backend(msgspec.Struct, frozen=True):
     """Whether it is exempt from its host's redirect to HTTPS."""
     external_name: str = ""
     """The host to which ``lines`` direct the requests, instead of to endpoints."""
+    source: ServicePort | None = None
+    """The Service port whose EndpointSlices provide ``endpoints``. Nothing else in a plan depends on them."""
 
 
 FORBIDDEN = Backend("_forbidden", lines=("http-request return status 403",), is_guarded=True)

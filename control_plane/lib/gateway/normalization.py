@@ -2,7 +2,7 @@
 
 Applications differ in whether they decode a path, merge its slashes and drop its ``.`` segments, and some
 depend on getting it as it was sent. A path is therefore forwarded unchanged, and refused unless both readings
-lead to the same backend.
+lead to the same backend. Servlet containers such as Tomcat also drop the ``;parameters`` of each segment.
 """
 
 from __future__ import annotations
@@ -15,6 +15,10 @@ from urllib.parse import quote, unquote_to_bytes
 LOOP_HEADER = "X-Kubeforge-Via"
 #: The path has another spelling. ``txn.key`` then has the form that ``map_key`` returns.
 HAS_KEY = "{ var(txn.key) -m found }"
+#: The path has parameters. ``txn.bare`` then has the decoded path without them.
+HAS_PARAMETERS = "{ var(txn.bare) -m found }"
+#: Lists the backends that restrict access.
+GUARDED_MAP = "guarded.map"
 
 _HOST = r"""
 acl has_host req.fhdr(host) -m found
@@ -33,7 +37,7 @@ http-request set-var(txn.plain) path
 http-request return status 403 if { path -m reg '#|%00|%(?![0-9A-Fa-f]{2})' }
 http-request set-var(txn.plain) 'path,url_dec,regsub("/[.](?![^/])",/,g)' if { path -m sub % /. }
 http-request set-var(txn.plain) var(txn.plain),regsub(/+,/,g) if { var(txn.plain) -m sub // }
-http-request return status 403 if { var(txn.plain),concat(/) -m sub /./ /../ }"""
+http-request return status 403 if { var(txn.plain),concat(/) -m sub /./ /../ /..; }"""
 
 _KEY = r"""
 acl has_spellings path -m reg '[^\w/.~-]|//|/\.(/|\z)'
@@ -74,3 +78,19 @@ def same_backend_rules(host: str, exact: str, prefix: str, condition: str) -> It
     yield f"{lookup},/),map_beg({prefix}) if {applies} !{{ var(txn.to) -m found }}"
     is_same = "{ var(txn.to),strcmp(txn.backend) eq 0 }"
     yield f"http-request return status 403 if {applies} has_backend !{is_same}"
+
+
+def bare_path_rules(exact: str, prefix: str) -> Iterator[str]:
+    """Yields the rules that set ``txn.bare``, and ``txn.bare_to`` to its backend in the Ingress maps."""
+    strip = 'regsub(";[^/]*",,g),regsub("/[.](?![^/])",/,g),regsub(/+,/,g)'
+    yield f"http-request set-var(txn.bare) 'var(txn.plain),{strip}' if {{ var(txn.plain) -m sub ; }}"
+    yield f"http-request set-var(txn.bare_key) var(txn.bare),url_enc,regsub(%2F,/,g) if {HAS_PARAMETERS}"
+    lookup = "http-request set-var(txn.bare_to) var(txn.site),concat(,txn.bare_key"
+    yield f"{lookup}),map_str({exact}) if {HAS_PARAMETERS}"
+    yield f"{lookup},/),map_beg({prefix}) if {HAS_PARAMETERS} !{{ var(txn.bare_to) -m found }}"
+
+
+def guarded_backend_rule() -> str:
+    """Returns the rule that refuses a path whose parameters lead it past a backend that restricts access."""
+    is_guarded = f"{{ var(txn.bare_to),map_str({GUARDED_MAP}) -m found }}"
+    return f"http-request return status 403 if {is_guarded} !{{ var(txn.bare_to),strcmp(txn.backend) eq 0 }}"

@@ -91,7 +91,7 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("BackendNotFound", f"Service {'/'.join(key)} does not exist")
         if (service.get("spec") or {}).get("type") == "ExternalName":
             raise Problem("InvalidKind", f"Service {'/'.join(key)} is of type ExternalName")
-        if _leads_to_gateway(service):
+        if leads_to_gateway(service):
             raise Problem("InvalidKind", f"Service {'/'.join(key)} leads back to the gateway")
         backends = self.backends or ServiceBackends(self.slices_of)
         port = backends.find_port(service, {"number": ref.get("port")})
@@ -146,7 +146,7 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)}: {error}") from error
 
 
-def _leads_to_gateway(service: Object) -> bool:
+def leads_to_gateway(service: Object) -> bool:
     """Whether it is a Gateway's own Service, to which a route would send each request for ever."""
     has_our_name = re.fullmatch(r".*-kubeforge|gateway-[0-9a-f]{12}", name_of(service)) is not None
     return has_our_name and f"{GROUP}/gateway-name" in labels_of(service)

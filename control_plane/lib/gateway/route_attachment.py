@@ -12,6 +12,7 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey, namespace_of
 from control_plane.lib.gateway import hosts
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState
+from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.listeners import Listener
 from control_plane.lib.gateway.model import ANY
@@ -31,6 +32,7 @@ def resolve_parent_refs(
     listeners: Mapping[Owner, Sequence[Listener]],
     labels: Mapping[str, Mapping[str, str]],
     decisions: dict[tuple[Owner, str, str], bool] | None = None,
+    refused_hosts: frozenset[HostUse] = frozenset(),
 ) -> list[Parent]:
     """Resolves the parentRefs to our Gateways and ListenerSets. ``labels`` has the namespace labels.
 
@@ -50,8 +52,27 @@ def resolve_parent_refs(
         key = ObjectKey(reference.get("namespace") or namespace_of(route), reference["name"])
         owner = Owner(reference.get("kind", "Gateway"), key)
         if owner in listeners:
-            result.append(_resolve_parent_ref(route, reference, listeners[owner], is_allowed))
+            parent = _resolve_parent_ref(route, reference, listeners[owner], is_allowed)
+            result.append(
+                _without_refused_hosts(parent, namespace, refused_hosts) if refused_hosts else parent
+            )
     return result
+
+
+def _without_refused_hosts(parent: Parent, namespace: str, refused_hosts: frozenset[HostUse]) -> Parent:
+    """A listener's own hostname is for all routes that the listener allows."""
+    attachments, refused = [], set[str]()
+    for listener, names in parent.listeners:
+        lost = {name for name in names if HostUse(namespace, name, listener.owner) in refused_hosts}
+        lost.discard(listener.host)
+        refused |= lost
+        if remaining := tuple(name for name in names if name not in lost):
+            attachments.append((listener, remaining))
+    if not refused:
+        return parent
+    reason = "Accepted" if attachments else "HostnameConflict"
+    accepted = ConditionState(bool(attachments), reason, refusal_message(refused))
+    return Parent(parent.reference, accepted, tuple(attachments))
 
 
 def _resolve_parent_ref(

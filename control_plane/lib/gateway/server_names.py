@@ -9,6 +9,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Mapping, Sequence, Set
 
+import msgspec
+
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import certificate_validation, hosts, limits
 from control_plane.lib.gateway.listeners import Listener
@@ -30,10 +32,15 @@ def _server_names_for_host(host: str, pem: bytes) -> list[str]:
     )
 
 
-def listener_certificates(listeners: Sequence[Listener], pems: Mapping[ObjectKey, bytes]) -> Entries:
+def listener_certificates(
+    listeners: Sequence[Listener],
+    pems: Mapping[ObjectKey, bytes],
+    owned_hosts: Mapping[str, Set[str]] | None = None,
+) -> Entries:
     """Returns the certificates of the listeners on one port, which are in order of precedence.
 
     Among namespaces, a listener's hostname comes before the names in a certificate, and then the oldest wins.
+    ``owned_hosts`` has the hosts of the routes on each namespace's listeners, which count as their hostnames.
     """
     listener_certs = [(listener, key) for listener in listeners for key in listener.certificates]
     if len({listener.owner.key.namespace for listener, _ in listener_certs}) < 2:
@@ -42,6 +49,18 @@ def listener_certificates(listeners: Sequence[Listener], pems: Mapping[ObjectKey
     default = min(listener_certs, key=lambda pair: pair[0].host != ANY)[1]
     entries = [(certificate_name(default), PLACEHOLDER_SERVER_NAME)]
     owners: dict[str, str] = {}
+    by_name: dict[tuple[str, str], list[str]] = {}
+    for namespace, names in (owned_hosts or {}).items():
+        for host in sorted(names):
+            for name in {host, hosts.wildcard_for(host)}:
+                by_name.setdefault((namespace, name), []).append(host)
+    listener_certs += [
+        (msgspec.structs.replace(listener, host=host), key)
+        for listener, key in listener_certs
+        if by_name and listener.host == ANY
+        for name in _server_names_for_host(ANY, pems[key])
+        for host in by_name.pop((listener.owner.key.namespace, name), ())
+    ]
     for listener, key in sorted(listener_certs, key=lambda pair: pair[0].host == ANY):
         namespace = listener.owner.key.namespace
         for name in _server_names_for_host(listener.host, pems[key]):

@@ -1,4 +1,7 @@
-"""Reconciles a node's HAProxy with the API. Any change triggers a full sync."""
+"""Reconciles a node's HAProxy with the API.
+
+A change of endpoints updates only the servers of their Service. Other changes compile all objects again.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
+from prometheus_client import Counter as CounterMetric
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, labels_of, namespace_of, uid_of
 from control_plane.api.resources import (
@@ -30,18 +34,32 @@ from control_plane.client.object_watches import ObjectWatches
 from control_plane.client.rest import Client
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.lib.gateway import gateway_api, ingress, limits
+from control_plane.lib.gateway import (
+    gateway_api,
+    host_claims,
+    ingress,
+    ingress_classes,
+    limits,
+)
 from control_plane.lib.gateway.conditions_and_precedence import sort_key
+from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES
 from control_plane.lib.gateway.model import Plan, content_hash, merge_plans, short_hash
 from control_plane.lib.gateway.nginx import body_limit
 from control_plane.node.gateway import haproxy_config, haproxy_process, rejected_objects, used_ports
+from control_plane.node.gateway.cached_fields import (
+    SERVICE_NAME,
+    index_slice_by_service,
+    strip_endpoint_slice,
+    strip_namespace,
+    strip_service,
+)
+from control_plane.node.gateway.configuration import Configuration, TrackedServices
 from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
 from control_plane.node.gateway.password_server import PasswordServer
 
 log = logging.getLogger(__name__)
 
-SERVICE_NAME = "kubernetes.io/service-name"
 _RESYNC = 30.0
 _RETRY_SECONDS = 1.0
 _MIN_RELOAD_INTERVAL = 1.0
@@ -49,39 +67,11 @@ _INITIAL_CERTIFICATE_WAIT = 5.0
 #: Every node records Events for this many Services of a namespace that has too many servers.
 _REPORTED_SERVICES = 5
 
+COMPILATIONS = CounterMetric(
+    "kubeforge_gateway_compilations", "How often the gateway has compiled all Ingresses, Gateways and routes."
+)
+
 _Item = tuple[GroupVersionResource, Object]
-
-
-def index_slice_by_service(item: Object) -> list[str]:
-    """Indexes EndpointSlices by Service."""
-    name = labels_of(item).get(SERVICE_NAME)
-    return [f"{namespace_of(item)}/{name}"] if name else []
-
-
-def strip_namespace(item: Object) -> Object:
-    """Strips a Namespace down to its identity and labels."""
-    meta = item["metadata"]
-    return {
-        "metadata": {
-            name: meta[name] for name in ("name", "uid", "resourceVersion", "labels") if name in meta
-        }
-    }
-
-
-def strip_endpoint_slice(item: Object) -> Object:
-    """Strips an EndpointSlice down to the fields needed for routing, to save memory."""
-    meta = item.get("metadata") or {}
-    metadata_fields = ("name", "namespace", "uid", "resourceVersion", "labels")
-    endpoints = [
-        {"addresses": endpoint.get("addresses"), "conditions": endpoint.get("conditions")}
-        for endpoint in item.get("endpoints") or ()
-    ]
-    return {
-        "metadata": {name: meta[name] for name in metadata_fields if name in meta},
-        "addressType": item.get("addressType"),
-        "endpoints": endpoints,
-        "ports": item.get("ports"),
-    }
 
 
 class Agent:
@@ -103,7 +93,7 @@ class Agent:
         self._controller: Controller[str] = Controller("gateway", self.reconcile, workers=1, clock=clock)
         self._ingress_informer = informers.informer(INGRESSES)
         self._ingress_class_informer = informers.informer(INGRESS_CLASSES)
-        self._service_informer = informers.informer(SERVICES)
+        self._service_informer = informers.informer(SERVICES, transform=strip_service)
         self._slice_informer = informers.informer(ENDPOINT_SLICES, transform=strip_endpoint_slice)
         self._slice_informer.add_index("service", index_slice_by_service)
         self._namespace_informer = informers.informer(NAMESPACES, transform=strip_namespace)
@@ -111,18 +101,29 @@ class Agent:
         self.password_server = PasswordServer(settings.password_socket)
         self.secret_watches = ObjectWatches(client, SECRETS, clock, self._on_certificates)
         self.config_map_watches = ObjectWatches(client, CONFIG_MAPS, clock, self._on_certificates)
-        for informer in (self._ingress_informer, self._ingress_class_informer, self._service_informer):
+        for informer in (self._ingress_informer, self._ingress_class_informer):
             informer.on_change(self._enqueue_sync)
-        self._slice_informer.on_change(self._on_slice)
-        self._namespace_informer.add_handler(on_add=self._enqueue_sync, on_update=self._on_namespace)
+        self._service_informer.on_change(self._on_service)
+        self._slice_informer.add_handler(
+            on_add=self._on_slice, on_update=self._on_slice_update, on_delete=self._on_slice
+        )
+        self._namespace_informer.add_handler(
+            on_add=self._enqueue_sync, on_update=self._on_namespace, on_delete=self._enqueue_sync
+        )
         self._excluded_generations: dict[str, str] = {}
         """The generations, by UID, of the objects that make HAProxy reject the configuration."""
         self._accepted_generations: set[tuple[str, str]] = set()
         """Uids and generations of the objects in the last configuration that HAProxy accepted."""
         self._occupied_ports: set[int] = set()
-        self._used_services: frozenset[str] = frozenset()
-        self._changed_services: set[str] = set()
-        """The Services whose endpoints have changed since the last compilation began."""
+        self._needs_compilation = True
+        self._configuration: Configuration | None = None
+        """The result of the last compilation, with the current endpoints."""
+        self._compiled_generations: set[tuple[str, str]] = set()
+        self._gateway_ports: set[int] = set()
+        self._services = TrackedServices({})
+        self._changed_services: set[ObjectKey] = set()
+        self._changed_endpoints: set[ObjectKey] = set()
+        """The Services that have changed, or whose endpoints have, since the last sync began."""
         self._server_caps: dict[str, int] = {}
         self._server_slots: haproxy_config.Slots = {}
         self._applied_server_slots: haproxy_config.Slots | None = None
@@ -132,6 +133,7 @@ class Agent:
         self.sync_error = "not synced yet"
 
     def _enqueue_sync(self, _: Object) -> None:
+        self._needs_compilation = True
         self._controller.enqueue("sync")
 
     def _on_certificates(self, item: Object) -> None:
@@ -139,13 +141,26 @@ class Agent:
         self._excluded_generations.clear()
         self._enqueue_sync(item)
 
+    def _on_service(self, item: Object) -> None:
+        self._changed_services.add(key_of(item))
+        self._enqueue_relevant_changes([key_of(item)])
+
     def _on_slice(self, item: Object) -> None:
-        self._changed_services.update(index_slice_by_service(item))
-        if self._used_services.intersection(index_slice_by_service(item)):
+        if name := labels_of(item).get(SERVICE_NAME):
+            self._changed_endpoints.add(key := ObjectKey(namespace_of(item), name))
+            self._enqueue_relevant_changes([key])
+
+    def _enqueue_relevant_changes(self, services: Iterable[ObjectKey]) -> None:
+        if not self._services.requested.isdisjoint(services):
             self._controller.enqueue("sync")
 
+    def _on_slice_update(self, old: Object, new: Object) -> None:
+        """A slice can move to another Service."""
+        self._on_slice(old)
+        self._on_slice(new)
+
     def _on_namespace(self, old: Object, new: Object) -> None:
-        if labels_of(old) != labels_of(new):
+        if (labels_of(old), annotations_of(old)) != (labels_of(new), annotations_of(new)):
             self._enqueue_sync(new)
 
     async def install_initial_config(self) -> None:
@@ -201,6 +216,7 @@ class Agent:
 
         This can take seconds, so a thread does it, from a snapshot of the caches.
         """
+        COMPILATIONS.inc()
         by_kind: dict[GroupVersionResource, list[Object]] = {
             kind: [] for kind in (INGRESSES, GATEWAYS, LISTENER_SETS, *ROUTES)
         }
@@ -208,16 +224,16 @@ class Agent:
         rejected_uids = frozenset(uid_of(obj) for _, obj in closed_routes)
         for kind, obj in (*items, *closed_routes):
             by_kind[kind].append(obj)
-        services = {key_of(service): service for service in self._service_informer.lister.list()}
-        secrets = self.secret_watches.cached_objects()
-        slices = {key: self._slice_informer.lister.by_index("service", "/".join(key)) for key in services}
-
-        def slices_of(namespace: str, name: str) -> list[Object]:
-            return slices[ObjectKey(namespace, name)]
-
+        services, secrets = self._services, self.secret_watches.cached_objects()
+        slices_of = self._snapshot_slices(services)
+        classes, namespaces = (
+            self._ingress_class_informer.lister.list(),
+            self._namespace_informer.lister.list(),
+        )
+        is_balanced = gateway_api.uses_load_balancers(services)
         ingresses = ingress.Cluster(
             tuple(by_kind[INGRESSES]),
-            tuple(self._ingress_class_informer.lister.list()),
+            tuple(classes),
             services,
             secrets,
             slices_of,
@@ -228,56 +244,75 @@ class Agent:
                 kind: by_kind.get(kind, all_items)
                 for kind, all_items in self.gateway_api_informers.objects_by_resource().items()
             },
-            namespaces=self._namespace_informer.lister.list(),
+            namespaces=namespaces,
             services=services,
             secrets=secrets,
             config_maps=self.config_map_watches.cached_objects(),
             slices_of=slices_of,
-            port_of=gateway_api.node_port_resolver(services)
-            if gateway_api.uses_load_balancers(services)
-            else None,
+            port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
             rejected=rejected_uids,
-        )
-        return await asyncio.to_thread(
-            lambda: merge_plans(ingress.compile_ingresses(ingresses), gateway_api.build_plan(gateways).plan)
+            has_exclusive_hosts=ingress_classes.read(classes).exclusive_hosts,
         )
 
-    async def _render_files(
-        self, items: Iterable[_Item], excluded_items: Sequence[_Item]
-    ) -> haproxy_config.Files:
-        """Renders the desired HAProxy files.
+        def compile_objects() -> Plan:
+            refused = host_claims.decide(
+                ingresses.ingresses, classes, gateways.objects, namespaces, is_balanced=is_balanced
+            ).refused
+            return merge_plans(
+                ingress.compile_ingresses(msgspec.structs.replace(ingresses, refused_hosts=refused)),
+                gateway_api.build_plan(msgspec.structs.replace(gateways, refused_hosts=refused)).plan,
+            )
+
+        return await asyncio.to_thread(compile_objects)
+
+    def _snapshot_slices(self, services: Iterable[ObjectKey]) -> SlicesOf:
+        slices = {key: self._slice_informer.lister.by_index("service", "/".join(key)) for key in services}
+        return lambda namespace, name: slices[ObjectKey(namespace, name)]
+
+    async def _compile(self, items: Iterable[_Item], excluded_items: Sequence[_Item]) -> Configuration:
+        """Compiles and renders the objects.
 
         Raises: ConfigRejected, for any error that an object may have caused; OSError.
         """
-        self._changed_services.clear()
         with _treat_errors_as_rejection():
             plan = await self._build_routing_plan(items, excluded_items)
+        self._enqueue_relevant_changes(self._changed_services | self._changed_endpoints)
+        self._gateway_ports = {frontend.port for frontend in plan.frontends}
         plan = self._drop_frontends_on_occupied_ports(plan)
         self.password_server.password_hashes = plan.passwords
-        self._used_services = frozenset(_service_of_backend(backend.name) for backend in plan.backends)
-        if not self._used_services.isdisjoint(self._changed_services):
-            self._controller.enqueue("sync")
-        self._report_server_caps(plan)
         if kube_system := self._namespace_informer.lister.get("kube-system"):
             self._settings = msgspec.structs.replace(
                 self._settings, cluster_id=short_hash(uid_of(kube_system))
             )
         with _treat_errors_as_rejection():
-            self._server_slots, files = await asyncio.to_thread(self._render_plan, plan, self._server_slots)
-        return files
+            return await asyncio.to_thread(self._render_plan, plan, self._server_slots)
 
-    def _render_plan(
-        self, plan: Plan, old_slots: haproxy_config.Slots
-    ) -> tuple[haproxy_config.Slots, haproxy_config.Files]:
-        slots = haproxy_config.assign_server_slots(old_slots, plan.backends)
-        return slots, haproxy_config.render(plan, slots, self._settings, self._default_certificate)
+    def _render_plan(self, plan: Plan, old_slots: haproxy_config.Slots) -> Configuration:
+        return Configuration(plan, old_slots, self._settings, self._default_certificate)
 
-    def _report_server_caps(self, plan: Plan) -> None:
+    def _is_compiled(self) -> bool:
+        """Whether nothing but endpoints has changed since the last compilation."""
+        self._needs_compilation |= not self._services.requested.isdisjoint(self._changed_services)
+        self._changed_services.clear()
+        return not self._needs_compilation and self._occupied_ports == (
+            used_ports.ports_used_by_other_users(self._gateway_ports) if self._gateway_ports else set()
+        )
+
+    async def _sync_endpoints(self, configuration: Configuration) -> float:
+        services = configuration.affected_services(self._changed_endpoints)
+        self._changed_endpoints.clear()
+        if services:
+            slices_of = self._snapshot_slices(services)
+            with _treat_errors_as_rejection():
+                await asyncio.to_thread(configuration.update_endpoints, services, self._services, slices_of)
+        return await self._apply(configuration)
+
+    def _report_server_caps(self, configuration: Configuration) -> None:
         """Records Events for the Services with the most servers when their namespace exceeds its budget."""
-        caps = haproxy_config.server_caps(plan.backends)
+        caps = configuration.caps
         servers = {namespace: Counter[str]() for namespace in caps.keys() - self._server_caps.keys()}
         self._server_caps = caps
-        for backend in plan.backends:
+        for backend in configuration.backends if servers else ():
             namespace, _, name = _service_of_backend(backend.name).partition("/")
             if namespace in servers:
                 servers[namespace][name] += len(backend.endpoints)
@@ -294,20 +329,11 @@ class Agent:
                     self._recorder.event(involved_object, "Warning", "TooManyEndpoints", message)
 
     async def reconcile(self, _: str) -> float | None:
-        self._watch_certificates()
-        # One snapshot for the search and the retry, or a namespace that keeps changing its objects could
-        # make every attempt fail.
-        all_items = self._objects_to_compile()
-        items = [item for item in all_items if self._is_object_included(item[1])]
         try:
-            try:
-                return await self._sync_haproxy(items, all_items)
-            except ConfigRejected:
-                valid_items = await self._exclude_invalid_objects(items, _excluded_items(all_items, items))
-                if len(valid_items) == len(items):
-                    raise
-                # Requeue soon for the objects that were postponed.
-                return min(await self._sync_haproxy(valid_items, all_items), _RETRY_SECONDS)
+            if self._configuration is not None and self._is_compiled():
+                with contextlib.suppress(ConfigRejected):
+                    return await self._sync_endpoints(self._configuration)
+            return await self._sync_all()
         except (HAProxyError, subprocesses.CommandError, OSError) as error:
             self._applied_server_slots = None
             if self.sync_error != str(error):
@@ -315,10 +341,39 @@ class Agent:
             self.sync_error = str(error)
             return _RETRY_SECONDS
 
+    async def _sync_all(self) -> float:
+        self._needs_compilation, self._configuration = False, None
+        self._changed_services.clear()
+        self._changed_endpoints.clear()
+        self._watch_certificates()
+        # One snapshot for the search and the retry, or a namespace that keeps changing its objects could
+        # make every attempt fail.
+        self._services = TrackedServices(
+            {key_of(item): item for item in self._service_informer.lister.list()}
+        )
+        all_items = self._objects_to_compile()
+        items = [item for item in all_items if self._is_object_included(item[1])]
+        try:
+            return await self._sync_haproxy(items, all_items)
+        except ConfigRejected:
+            # Compile again soon for the objects that are postponed.
+            self._needs_compilation = True
+            valid_items = await self._exclude_invalid_objects(items, _excluded_items(all_items, items))
+            if len(valid_items) == len(items):
+                raise
+            return min(await self._sync_haproxy(valid_items, all_items), _RETRY_SECONDS)
+
     async def _sync_haproxy(self, items: Sequence[_Item], all_items: Sequence[_Item]) -> float:
-        delay = await self._apply_files(await self._render_files(items, _excluded_items(all_items, items)))
+        self._configuration = await self._compile(items, _excluded_items(all_items, items))
+        self._compiled_generations = {_uid_and_generation(obj) for _, obj in items}
+        return await self._apply(self._configuration)
+
+    async def _apply(self, configuration: Configuration) -> float:
+        self._report_server_caps(configuration)
+        self._server_slots = configuration.slots
+        delay = await self._apply_files(configuration.files)
         if delay == _RESYNC:
-            self._accepted_generations = {_uid_and_generation(obj) for _, obj in items}
+            self._accepted_generations = self._compiled_generations
         return delay
 
     def _objects_to_compile(self) -> list[_Item]:
@@ -352,10 +407,10 @@ class Agent:
             try:
                 with _treat_errors_as_rejection():
                     plan = await self._build_routing_plan(candidates, excluded_items)
-                    _, desired_files = await asyncio.to_thread(self._render_plan, plan, {})
+                    configuration = await asyncio.to_thread(self._render_plan, plan, {})
             except ConfigRejected as error:
                 return str(error)
-            return await self._haproxy_process.validation_error(desired_files)
+            return await self._haproxy_process.validation_error(configuration.files)
 
         def items_to_postpone(rejected_item: _Item, unchecked_items: Sequence[_Item]) -> list[_Item]:
             namespace = namespace_of(rejected_item[1])

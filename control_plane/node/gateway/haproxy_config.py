@@ -69,9 +69,14 @@ class Files(msgspec.Struct, frozen=True):
     contents: dict[str, bytes]
 
 
-def assign_server_slots(before: Slots, backends: Sequence[Backend]) -> Slots:
-    """Assigns endpoints to slots, keeping existing assignments. Slot counts are powers of two."""
-    caps = server_caps(backends)
+def assign_server_slots(
+    before: Slots, backends: Sequence[Backend], caps: Mapping[str, int] | None = None
+) -> Slots:
+    """Assigns endpoints to slots, keeping existing assignments. Slot counts are powers of two.
+
+    ``caps`` are those of the whole plan, if ``backends`` are only a part of it.
+    """
+    caps = server_caps(backends) if caps is None else caps
     return {
         backend.name: _assign_backend_slots(
             before.get(backend.name, ()), backend.endpoints[: caps.get(backend.name.partition("_")[0])]
@@ -191,6 +196,7 @@ def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
     guarded_backends = {backend.name for backend in plan.backends if backend.is_guarded}
     return {
         "insecure.map": (f"{backend.name} 1" for backend in plan.backends if backend.allows_http),
+        normalization.GUARDED_MAP: (f"{name} 1" for name in sorted(guarded_backends)),
         **paths.regex_map_lines(_regex_sites(plan), guarded_backends),
         **plan.files,
     }
@@ -315,10 +321,27 @@ def _render_config(
             yield f"    http-request add-header {normalization.LOOP_HEADER} {settings.cluster_id}"
             sni = f" sni str({backend.external_name})" if backend.protocol in ("https", "h2") else ""
             yield f"    server external 0.0.0.0:0{_server_options(backend, settings)}{sni}"
-        yield from (
-            f"    server s{number} {_server_address(endpoint)}{_server_options(backend, settings)}"
-            for number, endpoint in enumerate(slots[backend.name])
-        )
+        yield from _server_lines(backend, slots[backend.name], settings)
+
+
+def _server_lines(backend: Backend, slots: Sequence[Endpoint | None], settings: Settings) -> Iterator[str]:
+    options = _server_options(backend, settings)
+    return (f"    server s{number} {_server_address(slot)}{options}" for number, slot in enumerate(slots))
+
+
+def replace_servers(files: Files, backends: Iterable[Backend], slots: Slots, settings: Settings) -> Files:
+    """Returns what ``render`` would, if only these backends' slots have changed, and not their number.
+
+    ``backends`` are in the order of the plan.
+    """
+    config, parts, position = files.contents[CONFIG], [], 0
+    for backend in backends:
+        section = config.index(f"\nbackend {backend.name}\n".encode(), max(position - 1, 0))
+        start = config.index(b"\n    server s0 ", section) + 1
+        parts += [config[position:start]]
+        parts += [_encode_ascii_lines(_server_lines(backend, slots[backend.name], settings))]
+        position = config.find(b"\n\n", start) + 1 or len(config)
+    return Files(files.generation, {**files.contents, CONFIG: b"".join((*parts, config[position:]))})
 
 
 def _connection_rules(settings: Settings) -> list[str]:
@@ -375,6 +398,13 @@ def _render_http_routing(
         yield from (f"    {line}" for line in checks)
         if regex_sites := _regex_sites(plan):
             yield from (f"    {line}" for line in paths.map_lookup_rules(regex_sites))
+        if any(backend.is_guarded for backend in plan.backends):
+            parameter_rules = (
+                *normalization.bare_path_rules("normal-exact.map", "normal-prefix.map"),
+                *paths.bare_lookup_rules(regex_sites),
+                normalization.guarded_backend_rule(),
+            )
+            yield from (f"    {line}" for line in parameter_rules)
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
     yield from (f"    {line}" for line in forwarded_headers.sanitizing_rules(scheme, port))
@@ -419,6 +449,8 @@ def runtime_api_commands(before: Slots | None, after: Slots) -> list[str]:
     """
     enable_commands, maint_commands = [], []
     for name, backend_slots in after.items():
+        if before is not None and before[name] is backend_slots:
+            continue
         old_slots = before[name] if before is not None else (None,) * len(backend_slots)
         for number, endpoint in enumerate(backend_slots):
             server = f"set server {name}/s{number}"

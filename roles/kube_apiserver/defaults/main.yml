@@ -11,6 +11,7 @@ kube_apiserver_encryption_at_rest: false
 kube_apiserver_shutdown_delay: 0s
 kube_apiserver_verify_kubelets: false
 kube_apiserver_shared_host: false
+kube_apiserver_deny_external_ips: false
 kube_apiserver_hardened: false
 kube_apiserver_program: /opt/kubeforge/venv/bin/kube-apiserver
 kube_apiserver_upstream: {}

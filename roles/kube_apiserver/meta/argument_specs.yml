@@ -77,6 +77,10 @@ argument_specs:
         description: Whether other machines share this one's CPUs. The API server then defaults to one worker process.
         type: bool
         default: false
+      kube_apiserver_deny_external_ips:
+        description: Whether to add DenyServiceExternalIPs to the admission plugins, also to those of the extra flags.
+        type: bool
+        default: false
       kube_apiserver_hardened:
         description: Whether to write an audit log, accept only GCM cipher suites and disable profiling.
         type: bool

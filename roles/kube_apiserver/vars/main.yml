@@ -63,6 +63,8 @@ __kube_apiserver_gates: >-
 # Upstream's binary does not split this flag at commas.
 __kube_apiserver_issuers: >-
   {{ kube_apiserver_extra_flags.get('service-account-issuer', kube_apiserver_service_account_issuer).split(',') }}
+__kube_apiserver_admission_plugins: >-
+  {{ (__kube_apiserver_flags | combine(kube_apiserver_extra_flags))['enable-admission-plugins'].split(',') | select | list }}
 __kube_apiserver_unit:
   description: Kubernetes API server
   program: "{{ kube_apiserver_upstream.program | default(kube_apiserver_program) }}"
@@ -70,6 +72,8 @@ __kube_apiserver_unit:
   flags: >-
     {{ __kube_apiserver_flags | combine(__kube_apiserver_hardening if kube_apiserver_hardened else {},
        __kube_apiserver_audit if __kube_apiserver_audited else {}, kube_apiserver_extra_flags,
+       {'enable-admission-plugins': (__kube_apiserver_admission_plugins + ['DenyServiceExternalIPs']) | unique | join(',')}
+       if kube_apiserver_deny_external_ips else {},
        {'service-account-issuer': __kube_apiserver_issuers} if kube_apiserver_upstream else {}) }}
   user: kube-apiserver
   after: [etcd.service]

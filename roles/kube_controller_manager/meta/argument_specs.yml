@@ -39,6 +39,10 @@ argument_specs:
         description: The feature gates.
         type: dict
         default: {}
+      kube_controller_manager_clean_up_legacy_tokens:
+        description: Whether our controller manager cleans up unused legacy service account tokens. Upstream's always does.
+        type: bool
+        default: false
       kube_controller_manager_gateway:
         description: The gateway mode, either nodes or load-balancer. Empty if the cluster has no gateway.
         type: str

@@ -39,6 +39,11 @@ __kube_controller_manager_companion_names: >-
 __kube_controller_manager_upstream_controllers: >-
   {{ (__kube_controller_manager_all_flags.controllers.split(',') | reject('match', __kube_controller_manager_companion_names) | list
       + ['-certificatesigningrequest-approving-controller']) | join(',') }}
+# `*` includes the cleaner of legacy tokens. If the extra flags name it, they decide.
+__kube_controller_manager_own_controllers: >-
+  {{ __kube_controller_manager_all_flags.controllers
+     ~ ('' if kube_controller_manager_clean_up_legacy_tokens or 'legacy-service' in __kube_controller_manager_all_flags.controllers
+        else ',-legacy-serviceaccount-token-cleaner-controller') }}
 __kube_controller_manager_companion_flags:
   - controllers
   - gateway
@@ -66,7 +71,8 @@ __kube_controller_manager_unit:
   type: "{{ 'exec' if kube_controller_manager_upstream else 'notify' }}"
   flags: >-
     {{ __kube_controller_manager_all_flags
-       | combine({'controllers': __kube_controller_manager_upstream_controllers} if kube_controller_manager_upstream else {}) }}
+       | combine({'controllers': __kube_controller_manager_upstream_controllers if kube_controller_manager_upstream
+                  else __kube_controller_manager_own_controllers}) }}
   dependencies: "{{ ['Wants=companion-controllers.service'] if kube_controller_manager_upstream else [] }}"
   user: kube-controller-manager
   after: [kube-apiserver.service]

@@ -93,6 +93,7 @@ class IngressEnvironment:
         self._cleanup = contextlib.ExitStack()
         self.spaces = self._cleanup.enter_context(contextlib.closing(Namespaces()))
         self.space = self.spaces.add("gateway")
+        self._health_port = free_port()
         self._pod_indexes = iter(_PODS)
 
     def start(self, *flags: str) -> None:
@@ -122,7 +123,7 @@ class IngressEnvironment:
             *(sys.executable, "-m", "control_plane.node.gateway", f"--kubeconfig={kubeconfig}"),
             *(f"--state-dir={state}", f"--run-dir={run}", "--max-connections=500"),
             "--name-servers=127.0.0.1",  # in HAProxy's network namespace
-            f"--healthz-bind-address=127.0.0.1:{free_port()}",
+            f"--healthz-bind-address=127.0.0.1:{self._health_port}",
         )
         self.gateway = self.start_gateway()
         eventually((state / "current/haproxy.cfg").exists, "the first configuration")
@@ -166,6 +167,11 @@ class IngressEnvironment:
         # HAProxy's master process forgets a SIGTERM that it receives together with a reload command.
         self._cleanup.callback(_stop_process_group, started, is_graceful="haproxy" not in command)
         return started
+
+    def gateway_metrics(self) -> str:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._health_port, 10)) as connection:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().read().decode()
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()

@@ -237,3 +237,33 @@ def test_machines_accept_both_pod_cidrs_during_a_migration(tmp_path: Path) -> No
     play = {"name": "Check", "hosts": "cp1", "gather_facts": False, "tasks": tasks}
     result = run(tmp_path, file, [play], migration=migration)
     assert (result.code, result.failures) == (0, ()), result.log.read_text()
+
+
+def test_tenant_settings_combine_with_the_users_own_flags(tmp_path: Path) -> None:
+    plugins, deny = "enable-admission-plugins", "DenyServiceExternalIPs"
+    cleaner = "legacy-serviceaccount-token-cleaner-controller"
+    cases = (
+        ("apiserver", False, {}, plugins, "NodeRestriction"),
+        ("apiserver", True, {}, plugins, f"NodeRestriction,{deny}"),
+        ("apiserver", True, {plugins: "AlwaysPullImages"}, plugins, f"AlwaysPullImages,{deny}"),
+        ("apiserver", True, {plugins: f"{deny},NodeRestriction"}, plugins, f"{deny},NodeRestriction"),
+        ("controller_manager", True, {}, "controllers", "*,bootstrapsigner,tokencleaner"),
+        ("controller_manager", False, {"controllers": "*"}, "controllers", f"*,-{cleaner}"),
+        ("controller_manager", False, {"controllers": f"*,{cleaner}"}, "controllers", f"*,{cleaner}"),
+    )
+    tasks = [
+        {
+            "name": "Check",
+            "ansible.builtin.assert": {"that": f"__kube_{role}_unit.flags['{flag}'] == '{expected}'"},
+            "vars": {
+                "kube_apiserver_deny_external_ips": is_on,
+                "kube_controller_manager_clean_up_legacy_tokens": is_on,
+                f"kube_{role}_extra_flags": extra,
+            },
+        }
+        for role, is_on, extra, flag, expected in cases
+    ]
+    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": tasks}
+    play |= {"vars_files": role_variables("kube_apiserver") + role_variables("kube_controller_manager")}
+    result = run(tmp_path, ROOT / "inventories/single.yml", [play])
+    assert (result.code, result.failures) == (0, ()), result.log.read_text()

@@ -342,6 +342,7 @@ _RULES: Final[dict[str, tuple[Object, ...]]] = {
     "gateway-api-controller": (
         EVENTS,
         policy_rule(READ, "core", "configmaps namespaces nodes secrets"),
+        policy_rule("patch", "core", "namespaces"),
         policy_rule("create delete get list update watch", "core", "services"),
         policy_rule("create delete get list update watch", "discovery.k8s.io", "endpointslices"),
         policy_rule("create delete get list update watch", "rbac.authorization.k8s.io", "rolebindings roles"),

@@ -137,7 +137,7 @@ def _auth_service_backend(auth: ExternalAuth, rule_host: str) -> Backend:
     }
     tls = f" ssl verify none alpn http/1.1 sni str({host})" if auth.url.is_https else ""
     lines = (
-        *outbound.destination_rules(host, auth.url.port),
+        *outbound.destination_rules(auth.address or host, auth.url.port),
         *variables.save_variable_rules(
             name for header in auth.headers for name in variables.variable_names(header.value)
         ),

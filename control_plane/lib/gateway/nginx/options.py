@@ -76,6 +76,8 @@ class ExternalAuth(msgspec.Struct, frozen=True):
     """The request headers of ``auth-snippet``."""
     variable_headers: tuple[str, ...] = ()
     """Response headers that only a snippet reads."""
+    address: str = ""
+    """The IPv4 address to connect to, instead of resolving the URL's host."""
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -226,7 +228,7 @@ def parse(annotations: Mapping[str, str], namespace: str) -> tuple[Options, dict
 def _parse_annotations_cached(
     annotations: tuple[tuple[str, str], ...], namespace: str
 ) -> tuple[Options, dict[str, str]]:
-    """Cached, because all Ingresses are planned again whenever a pod changes."""
+    """Cached, because all Ingresses are compiled again whenever one of them changes."""
     read_annotation = _AnnotationReader(dict(annotations))
     for name, check in _BUILT_IN.items():
         read_annotation(name, check, None)

@@ -12,14 +12,13 @@ from collections.abc import Container, Iterable, Iterator
 from urllib.parse import unquote
 
 from control_plane.api import memo
-from control_plane.lib.gateway import limits, match_cost, regex_validation
+from control_plane.lib.gateway import limits, match_cost, normalization, regex_validation
 from control_plane.lib.gateway.model import Route, Site
 from control_plane.lib.gateway.references import Problem
 
 #: The highest step limit of any pattern. ``match_cost`` chooses each pattern's own.
 STEP_LIMIT = f"(*LIMIT_MATCH={limits.PATTERN_STEPS})"
 _MAP_COUNT = 32
-_SUBJECT = "var(txn.site),concat(,txn.plain)"
 _IS_TOO_LONG = "{ path,length,sub(txn.longest) gt 0 }"
 
 
@@ -136,6 +135,13 @@ def map_lookup_rules(sites: Iterable[Site]) -> Iterator[str]:
     yield "http-request set-var(txn.backend) var(txn.route)"
 
 
+def bare_lookup_rules(sites: Iterable[Site]) -> Iterator[str]:
+    """Yield the frontend's rules that set ``txn.bare_to`` from the path without its parameters."""
+    for map_index in sorted(set(map(_map_index, sites))):
+        acl = f"{normalization.HAS_PARAMETERS} {{ var(txn.regex) -m int {map_index} }}"
+        yield from _lookup_rules(map_index, "txn.bare_to", acl, "txn.bare")
+
+
 def same_route_rules(host: str, acl: str) -> Iterator[str]:
     """Yield a backend's rules that refuse a rewritten path unless it leads to this backend too."""
     yield f"http-request return status 414 if {acl} {_IS_TOO_LONG}"
@@ -143,7 +149,8 @@ def same_route_rules(host: str, acl: str) -> Iterator[str]:
     yield f"http-request return status 403 if {acl} !{{ var(txn.new_route),strcmp(txn.route) eq 0 }}"
 
 
-def _lookup_rules(map_index: int, variable: str, acl: str) -> Iterator[str]:
-    within_limit = f"{{ {_SUBJECT},map_reg(regex-steps-{map_index}.map) -m found }}"
+def _lookup_rules(map_index: int, variable: str, acl: str, path: str = "txn.plain") -> Iterator[str]:
+    subject = f"var(txn.site),concat(,{path})"
+    within_limit = f"{{ {subject},map_reg(regex-steps-{map_index}.map) -m found }}"
     yield f"http-request return status 400 if {acl} !{within_limit}"
-    yield f"http-request set-var({variable}) {_SUBJECT},map_reg(regex-{map_index}.map) if {acl}"
+    yield f"http-request set-var({variable}) {subject},map_reg(regex-{map_index}.map) if {acl}"

@@ -55,7 +55,7 @@ def set_path_rules(target: str, acl: str) -> Iterator[str]:
     if not target.startswith("/"):
         yield rf"http-request replace-path ^//(.*) /\1 if {acl}"
     # A capture can end up as a segment of its own, as in /public/$1 for /files../admin.
-    yield f"http-request return status 403 if {acl} {{ path,url_dec,concat(/) -m sub /../ }}"
+    yield f"http-request return status 403 if {acl} {{ path,url_dec,concat(/) -m sub /../ /..; }}"
 
 
 def _target_with_client_query(target: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import ipaddress
 import re
+import socket
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -17,6 +18,8 @@ __all__ = ["capture_groups", "to_haproxy_log_format"]
 _URL = re.compile(
     r"(https?)://(\$(?:best_http_|http_)?host|[A-Za-z0-9.-]{1,253})(?::([0-9]{1,5}))?([/?$].*)?"
 )
+_OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_IPV4_CIDR = re.compile(rf"((?:{_OCTET}\.){{3}}{_OCTET})(?:/(3[0-2]|[12]?[0-9]))?")
 _IPV4_MAPPED = ipaddress.IPv6Network("::ffff:0:0/96")
 _FRAMING_HEADERS = ("connection", "content-length", "host", "te", "transfer-encoding", "upgrade")
 
@@ -104,6 +107,9 @@ def parse_origins(value: str) -> tuple[str, ...]:
 def parse_networks(value: str) -> tuple[str, ...]:
     cidrs: list[str] = []
     for item in parse_list(value, limits.SOURCE_RANGES):
+        if _is_canonical_ipv4(item):
+            cidrs.append(item if "/" in item else f"{item}/32")
+            continue
         try:
             # Without its percent sign, an IPv6 zone, which can hold any text, fails to parse.
             network = ipaddress.ip_network(item.replace("%", " "), strict=False)
@@ -115,6 +121,13 @@ def parse_networks(value: str) -> tuple[str, ...]:
         else:
             cidrs.append(str(network))
     return tuple(dict.fromkeys(cidrs))
+
+
+def _is_canonical_ipv4(text: str) -> bool:
+    """Recognizes most entries of long lists, for which ``ipaddress`` is several times slower."""
+    if (match := _IPV4_CIDR.fullmatch(text)) is None:
+        return False
+    return not match[2] or not int.from_bytes(socket.inet_aton(match[1])) & (0xFFFFFFFF >> int(match[2]))
 
 
 @functools.cache

@@ -49,3 +49,15 @@ def test_inventory_rejects_proxy_protocol_sources_that_include_a_machine(tmp_pat
 def test_empty_flags_trust_no_proxy():
     settings = settings_from_flags(FLAG_SET.parse(["--trusted-proxies=", "--proxy-protocol-sources="]))
     assert (settings.trusted_proxies, settings.proxy_protocol_sources) == ((), ())
+
+
+@pytest.mark.parametrize(
+    ("name", "switch"), [("shared_hosts", "exclusive_hosts"), ("auth_url_hosts", "restrict_auth_urls")]
+)
+def test_list_of_hosts_needs_its_switch_and_valid_names(name, switch):
+    def problems(*hosts, is_on=True):
+        settings = gateway.GatewaySettings(enabled=True, **{name: hosts, switch: is_on})
+        return [key for key, _ in gateway.validate_settings(settings)]
+
+    assert problems("a.example", "*.b.example") == []
+    assert problems("a.example", is_on=False) == problems("https://a.example") == problems("*") == [name]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from control_plane.api import memo
 from control_plane.api.meta import Object, ObjectKey, name_of
-from control_plane.lib.gateway import gateway_api, ingress, limits
+from control_plane.lib.gateway import gateway_api, ingress, ingress_budget, limits
 from control_plane.lib.gateway.model import Plan, merge_plans
 from control_plane.node.gateway import haproxy_config
 from tests import gateways
@@ -314,3 +315,16 @@ def test_routes_whose_patterns_allow_only_short_requests_say_so() -> None:
     assert [name for name, state in accepted.items() if "get 400 on host full.example" in state.message] == [
         "many"
     ]
+
+
+@pytest.mark.parametrize(("target", "count"), [("/", 3000), ("/$2", 1400)])
+def test_namespace_fits_as_many_ingresses_as_the_manual_says(target, count):
+    manual = " ".join((Path(__file__).parents[5] / "docs/ingress.md").read_text().split())
+    assert f"about {count:,} " in manual
+    items, secrets = [], {}
+    for number in range(count):
+        host, path = f"app{number}.example.com", f"/app{number}(/|$)(.*)"
+        items.append(gateways.ingress(f"i{number}", host, {path: f"s{number}"}, rewrite_target=target))
+        items[-1]["spec"]["tls"] = [{"hosts": [host], "secretName": host}]
+        secrets[ObjectKey("default", host)] = {"data": {"tls.crt": "x" * 4800}}
+    assert not ingress_budget.admit(items, secrets, set()).refusals

@@ -1,0 +1,143 @@
+"""Decides which namespace owns each host name; pure.
+
+An object's age does not say when it got a host, because it can be edited. So the controller manager records
+the owners in an annotation of their Namespaces, which tenants cannot change, and records come first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from control_plane.api.meta import Object, annotations_of, name_of
+from control_plane.lib.gateway import hosts
+from control_plane.lib.gateway.conditions_and_precedence import sort_key
+from control_plane.lib.gateway.references import Owner
+
+#: The names that a Namespace owns, separated by spaces. On a Gateway's own address, ``@namespace/name``
+#: follows the host.
+OWNED_HOSTS = "kubeforge.io/owned-hosts"
+#: On kube-system, once the hosts from before the setting have been recorded.
+RECORDED = "kubeforge.io/hosts-recorded"
+ANNOTATIONS = (OWNED_HOSTS, RECORDED)
+_HOSTS_IN_MESSAGE = 5
+
+
+class HostUse(NamedTuple):
+    """A host of a namespace's Ingresses, of its routes on ``parent``, or of a listener of ``parent``."""
+
+    namespace: str
+    host: str
+    parent: Owner | None = None
+    is_listener: bool = False
+
+
+class Claim(NamedTuple):
+    """A use of a host at ``address``, which is empty or names a Gateway with its own."""
+
+    use: HostUse
+    address: str = ""
+    #: The hostnames of the listeners that are open to the claimant, each with its namespace.
+    delegations: frozenset[tuple[str, str]] = frozenset()
+
+
+class Decision(NamedTuple):
+    """``records`` has the names that each namespace uses and owns, as in ``OWNED_HOSTS``."""
+
+    refused: frozenset[HostUse] = frozenset()
+    records: Mapping[str, Collection[str]] = {}
+
+
+def refusal_message(refused: Iterable[str]) -> str:
+    names = sorted(refused)
+    more = f" and {len(names) - _HOSTS_IN_MESSAGE} more" if len(names) > _HOSTS_IN_MESSAGE else ""
+    return (
+        f"not served for {', '.join(names[:_HOSTS_IN_MESSAGE])}{more}: another namespace owns this host or "
+        "one that overlaps it; use another host, or have it listed in the setting gateway.shared_hosts"
+    )
+
+
+def read_records(namespaces: Iterable[Object]) -> dict[str, str]:
+    """Returns the owner of each recorded name. A Namespace that was copied from an older one owns nothing."""
+    owners: dict[str, str] = {}
+    for namespace in sorted(namespaces, key=sort_key):
+        for name in annotations_of(namespace).get(OWNED_HOSTS, "").split():
+            owners.setdefault(name, name_of(namespace))
+    return owners
+
+
+def decide(claims: Iterable[Claim], recorded: Mapping[str, str], shared_hosts: frozenset[str]) -> Decision:
+    """Gives each name that has no record to the first claim that takes nothing from another namespace."""
+    claims = [claim for claim in claims if not hosts.is_listed(claim.use.host, shared_hosts)]
+    addresses = {claim.address: _Address() for claim in claims}
+    for name, namespace in recorded.items():
+        host, _, address = name.partition("@")
+        if address in addresses and not hosts.is_listed(host, shared_hosts):
+            addresses[address].assign(host, namespace)
+    for claim in claims:
+        addresses[claim.address].note_delegators(claim)
+    for claim in claims:
+        addresses[claim.address].claim(claim)
+    refused, records = set[HostUse](), dict[str, set[str]]()
+    for claim in claims:
+        if not addresses[claim.address].allows(claim):
+            refused.add(claim.use)
+        elif addresses[claim.address].owners[claim.use.host] == claim.use.namespace:
+            name = f"{claim.use.host}@{claim.address}" if claim.address else claim.use.host
+            records.setdefault(claim.use.namespace, set()).add(name)
+    return Decision(frozenset(refused), records)
+
+
+class _Address:
+    """The owners of the hosts at one address. A wildcard covers its domain at any depth."""
+
+    def __init__(self) -> None:
+        self.owners: dict[str, str] = {}
+        self._covered: dict[str, dict[str, list[str]]] = {}
+        """By wildcard and namespace, the owned hosts that it covers."""
+        self._delegators: dict[tuple[str, str], set[str]] = {}
+        """By host and namespace, the namespaces on whose Gateways it uses the host."""
+        self._tried: set[Claim] = set()
+
+    def assign(self, host: str, namespace: str) -> None:
+        self.owners[host] = namespace
+        for wildcard in hosts.covering_wildcards(host):
+            self._covered.setdefault(wildcard, {}).setdefault(namespace, []).append(host)
+
+    def note_delegators(self, claim: Claim) -> None:
+        if claim.delegations:
+            delegators = self._delegators.setdefault((claim.use.host, claim.use.namespace), set())
+            delegators.update(namespace for _, namespace in claim.delegations)
+
+    def claim(self, claim: Claim) -> None:
+        host, namespace = claim.use.host, claim.use.namespace
+        if host in self.owners or claim in self._tried:
+            return
+        self._tried.add(claim)
+        # The hostname of a listener is the listener's to claim.
+        if any(name == host and owner != namespace for name, owner in claim.delegations):
+            return
+        wildcard = next((name for name in hosts.covering_wildcards(host) if name in self.owners), None)
+        if wildcard is not None and not self._is_available(wildcard, claim):
+            return
+        covered = self._covered.get(host, {})
+        if all(
+            self._is_delegator(claim, name)
+            for owner, names in covered.items()
+            if owner != namespace
+            for name in names
+        ):
+            self.assign(host, namespace)
+
+    def allows(self, claim: Claim) -> bool:
+        host = claim.use.host
+        return host in self.owners and (self._is_available(host, claim) or self._is_delegator(claim, host))
+
+    def _is_available(self, host: str, claim: Claim) -> bool:
+        owner = self.owners[host]
+        return owner == claim.use.namespace or (host, owner) in claim.delegations
+
+    def _is_delegator(self, claim: Claim, host: str) -> bool:
+        """Whether it is a listener's claim, in a namespace to which the host's owner entrusts the host."""
+        delegators = self._delegators.get((host, self.owners[host]), ())
+        return claim.use.is_listener and claim.use.namespace in delegators
