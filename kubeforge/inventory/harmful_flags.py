@@ -47,6 +47,10 @@ def flag_errors(inventory: model.Inventory) -> Iterator[tuple[source_locations.K
             if count > 1 and flags.get(component, {}).get(flag):
                 text = f"each machine needs its own value, but this sets the same for all {count}; remove it"
                 yield (*base_keys, component, flag), text
+    disabled = flags.get("kube-apiserver", {}).get("disable-admission-plugins", "")
+    if inventory.settings.deny_external_ips and "DenyServiceExternalIPs" in disabled:
+        text = "disables DenyServiceExternalIPs, which deny_external_ips enables; remove one of them"
+        yield (*base_keys, "kube-apiserver", "disable-admission-plugins"), text
     for flag in ("eviction-hard", "eviction-soft"):
         for threshold in re.findall(r"<([^,]+)", flags.get("kubelet", {}).get(flag, "")):
             if problem := kubelets.eviction_threshold_error(threshold):

@@ -309,6 +309,8 @@ class _Mover:
             "externalName": f"{alias_name(key.name)}.{key.namespace}.svc.{self._target.cluster_domain}",
             "selector": service["spec"].get("selector"),
             "ports": _without_node_ports(service["spec"]),
+            # DenyServiceExternalIPs would not let it have these back.
+            "externalIPs": service["spec"].get("externalIPs"),
         }
         await self._api.update(
             SERVICES, {**meta.with_metadata(service, annotations=annotations), "spec": spec}

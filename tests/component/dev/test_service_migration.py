@@ -376,3 +376,21 @@ def test_replacement_stops_and_names_the_obstacle(site: Site, obstacle: str) -> 
                 )
             )
     assert len(old & set(map(meta.uid_of, site.get("pods")["items"]))) == (3 if obstacle == "budget" else 2)
+
+
+def test_service_never_loses_its_external_ips_which_admission_might_not_give_back(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.kubectl.apply(service("outside", externalIPs=["192.0.2.80"]))
+    before, stored, update = site.services()["outside"], [], rest.Client.update
+
+    async def record(*arguments, **options):
+        result = await update(*arguments, **options)
+        if meta.name_of(result) == "outside":
+            stored.append(result["spec"].get("externalIPs"))
+        return result
+
+    monkeypatch.setattr(rest.Client, "update", record)
+    site.act("move", "before")
+    assert stored and all(addresses == ["192.0.2.80"] for addresses in stored)
+    assert without_address(site.services()["outside"]) == without_address(before)

@@ -56,3 +56,9 @@ def test_component_flag_overriding_safe_default_gives_warning(
 ) -> None:
     text = "".join(harmful_flags.flag_warnings(load.load(inventory_with(tmp_path, flags))))
     assert warning in text if warning else not text
+
+
+def test_admission_plugin_of_deny_external_ips_cannot_be_disabled(tmp_path: Path) -> None:
+    flags = "component_flags: {kube-apiserver: {disable-admission-plugins: DenyServiceExternalIPs}}"
+    path = write(tmp_path, f"api: {{vip: 192.0.2.10}}\ndeny_external_ips: true\n{flags}", THREE)
+    assert "remove one of them" in load_errors(path)
