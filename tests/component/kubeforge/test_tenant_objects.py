@@ -24,7 +24,7 @@ from kubeforge.operations.migration import node_by_node, pod_cidr_calico, pod_re
 from kubeforge.stages.builtin_objects import admin_client, drain, node_labeling
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import rows
-from tests.component.kubeforge.test_drain import api, make_pod  # noqa: F401  (fixture)
+from tests.component.kubeforge.two_nodes import api, make_pod  # noqa: F401  (fixture)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
 
