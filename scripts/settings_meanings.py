@@ -265,7 +265,11 @@ SECTIONS = (
         "Ingresses",
         {
             "gateway.enabled": (
-                "Serves [Ingresses and Gateways](ingress.md) on ports 80 and 443 of every node."
+                "Serves [Ingresses and Gateways](ingress.md) on ports 80 and 443 of the nodes."
+            ),
+            "gateway.node_selector": (
+                "Runs the gateway only on the [nodes with these labels](ingress.md#gateway-nodes) in the "
+                "inventory. No other node can read TLS keys."
             ),
             "gateway.timeout": "How long to wait for the next part of a pod's response.",
             "gateway.max_connections": "The maximum number of client connections on each node.",

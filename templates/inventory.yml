@@ -11,12 +11,11 @@ all:
         cp3: {ansible_host: 192.0.2.13}
     workers:
       hosts:
-        w1: {ansible_host: 192.0.2.21}
+        w1: {ansible_host: 192.0.2.21, kubeforge_node_labels: {gateway: enabled}}
         w2:
           ansible_host: 192.0.2.22
-          # kubeforge_node_labels: {disk: fast}  # example
+          kubeforge_node_labels: {gateway: enabled}
           # kubeforge_node_taints: ["dedicated=gpu:NoSchedule"]  # example
-
   vars:
     ansible_user: root              # or a user with sudo
     # ansible_ssh_private_key_file: ~/.ssh/id_ed25519  # example
@@ -39,9 +38,10 @@ all:
       software:
         source: upstream            # or distribution, whose packages may be past end of life
 
-      # Serve Ingresses and Gateways on ports 80 and 443 of every node.
+      # Serve Ingresses and Gateways on ports 80 and 443 of the nodes with this label. Only they can read TLS keys.
       gateway:
         enabled: true
+        node_selector: {gateway: enabled}
         exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
         restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace
       deny_external_ips: true       # a Service's externalIPs can intercept traffic

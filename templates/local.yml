@@ -7,6 +7,7 @@ all:
         "NODE_NAME":
           ansible_connection: local
           ansible_host: "NODE_ADDRESS"  # must not change while the cluster exists
+          kubeforge_node_labels: {gateway: enabled}
     # Other machines are reached over SSH. For more control-plane machines, see docs/operate.md.
     # workers:
     #   hosts:
@@ -27,9 +28,10 @@ all:
       software:
         source: upstream            # or distribution, whose packages may be past end of life
 
-      # Serve Ingresses and Gateways on ports 80 and 443.
+      # Serve Ingresses and Gateways on ports 80 and 443 of the nodes with this label. Only they can read TLS keys.
       gateway:
         enabled: true
+        node_selector: {gateway: enabled}
         exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
         restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace
 

@@ -24,6 +24,7 @@ from control_plane.apiserver.admission import manifests, plugin_order
 from control_plane.apiserver.aggregator import handler as aggregator
 from control_plane.apiserver.apiextensions import extensions, serving
 from control_plane.apiserver.authentication import factory as authentication
+from control_plane.apiserver.authentication.revocations import Revocations
 from control_plane.apiserver.authorization import factory as authorization
 from control_plane.apiserver.bootstrap import hooks, storage_migration
 from control_plane.apiserver.endpoints import (
@@ -115,7 +116,10 @@ class ApiServer:
 
         self.authorizer = authorization.build(authorization_options(values), self.store)
         self._auth_options = authentication_options(values)
-        self.authenticator = authentication.build_authenticator(self._auth_options, self.store)
+        revocations = Revocations(self.store)
+        self.authenticator = authentication.build_authenticator(
+            self._auth_options, self.store, revocations=revocations
+        )
         self.registries = self._build_registries()
         self.service_resolver = resolver.StoreResolver(
             self.store,
@@ -146,6 +150,7 @@ class ApiServer:
         self.aggregator = self._build_aggregator(self._build_router())
         self._add_controller_checks()
         self.filter_chain = self._build_filter_chain(request_metrics)
+        revocations.on_revoked = self.filter_chain.abort_requests
         self.http_server = server.HttpServer(
             self.filter_chain.handle,
             [self._listen_socket],

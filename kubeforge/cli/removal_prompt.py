@@ -7,7 +7,7 @@ import sys
 from kubeforge import errors
 from kubeforge.cli import common, output
 from kubeforge.inventory import clouds, members, model
-from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.membership import credentials, removal_plan
 from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.state import local as states
 
@@ -15,7 +15,7 @@ from kubeforge.state import local as states
 def confirm_removals(inventory: model.Inventory, state: states.ClusterState, *, yes: bool) -> None:
     """Ask the user to confirm the removal or replacement of machines.
 
-    Workers whose Nodes were deleted by hand have already left, so only their records are dropped.
+    Workers whose Nodes were deleted by hand have already left, and only lose their credentials and records.
 
     Raises: errors.ConfigError if there is no terminal.
     """
@@ -30,6 +30,7 @@ def confirm_removals(inventory: model.Inventory, state: states.ClusterState, *, 
         for member in removals.gone
         if member.roles == ("workers",) and nodes and member.name not in nodes
     ]
+    common.print_warnings(credentials.revoke(inventory, state, nodeless_workers))
     members.remove_members(state, nodeless_workers)
     lines = [f"{name} is replaced by a new machine: {cause}" for name, cause in replaced_machines.items()]
     lines += [

@@ -17,13 +17,15 @@ _PROXY_LISTS = ("trusted_proxies", "proxy_protocol_sources")
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for serving Ingresses and Gateways of the class `kubeforge` on every node.
+    """Settings for serving Ingresses and Gateways of the class `kubeforge`.
 
+    `node_selector` confines the gateway to the nodes that have these labels in the inventory.
     `timeout` is how long a pod may take to send the next part of its response. `max_connections` applies per
     node. `access_log` makes HAProxy log each request.
     """
 
     enabled: bool = False
+    node_selector: dict[str, str] = {}
     timeout: datetime.timedelta = datetime.timedelta(seconds=60)
     max_connections: Annotated[int, msgspec.Meta(ge=1, le=500_000)] = 8000
     access_log: bool = True
@@ -65,6 +67,7 @@ def validate_settings(
     `clients` has the addresses and CIDRs from which the cluster itself connects, by description.
     """
     for name in (
+        "node_selector",
         "nginx_class",
         "classes",
         "default_certificate",

@@ -180,6 +180,18 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Machines that are nodes of the cluster."""
         return (*self.control_plane, *self.workers)
 
+    def runs_gateway(self, machine: Machine) -> bool:
+        """Return whether a machine runs the gateway. Only its labels in the inventory count."""
+        gateway = self.settings.gateway
+        return machine.is_node and gateway.enabled and gateway.node_selector.items() <= machine.labels.items()
+
+    @property
+    def confined_gateways(self) -> list[str] | None:
+        """The names of the nodes that `gateway.node_selector` selects, or None without that setting."""
+        if not self.settings.gateway.node_selector:
+            return None
+        return sorted(machine.name for machine in self.cluster if self.runs_gateway(machine))
+
     @property
     def api_host(self) -> str:
         """The name or address at which all clients reach the API."""

@@ -120,6 +120,11 @@ def _validate_gateway(inventory: model.Inventory) -> Problems:
         clients[f"the second address of machine {machine.name}"] = machine.second
     for name, problem in gateway.validate_settings(inventory.settings.gateway, clients):
         yield _setting_path("gateway", name), problem
+    if inventory.settings.gateway.enabled and inventory.confined_gateways == []:
+        yield (
+            _setting_path("gateway", "node_selector"),
+            "no node has these labels in the inventory; add them to kubeforge_node_labels or to a pool",
+        )
 
 
 def _validate_http_proxy(inventory: model.Inventory) -> Problems:

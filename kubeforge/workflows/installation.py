@@ -13,7 +13,7 @@ from kubeforge import errors
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.images import stage as archives
-from kubeforge.operations.membership import deleted_nodes
+from kubeforge.operations.membership import credentials, deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import draining, etcd, kubernetes_version, os_updates, upgrade
@@ -253,10 +253,18 @@ def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
         outcome.inventory, context.state, token, context.reporter.step, context.scope.limit
     )
     pki.remove_bootstrap_token(context.state)
+    if not (context.scope.limit or outcome.leaving or outcome.departing_last):
+        _revoke_shared_certificates(context, outcome)
     if uncordoned_nodes := draining.uncordon_drained_nodes(context.state):
         context.reporter.note(f"uncordoned after a failed run: {', '.join(uncordoned_nodes)}")
     has_addons = addon_stage.has_addon_records(context.state)
     return update_outcome(outcome, addons=(*outcome.addons, *changed_objects), extended=has_addons)
+
+
+def _revoke_shared_certificates(context: Context, outcome: Outcome) -> None:
+    """Revoke what earlier releases gave to all nodes, now that every machine has been updated."""
+    if credentials.revoke_shared_proxy_certificates(context.state) and context.held:
+        context.held.publish(outcome.inventory.settings.name, new=False)
 
 
 def start_encrypting(context: Context, outcome: Outcome) -> Outcome:
@@ -291,6 +299,8 @@ def retire_machines(context: Context, outcome: Outcome) -> Outcome:
     removed_names = {member.name for member in outcome.departing_last}
     if leaving_names := [name for name in outcome.leaving if name not in removed_names]:
         _delete_machines(context, outcome.inventory, leaving_names)
+    if not context.scope.limit:
+        credentials.revoke_shared_proxy_certificates(context.state)
     if context.held:
         # Publish the new membership for other administrators.
         context.held.publish(outcome.inventory.settings.name, new=False)
@@ -302,6 +312,8 @@ def _delete_machines(context: Context, inventory: model.Inventory, leaving_names
     if provider is None:
         return
     drain.drain_nodes(inventory, context.state, leaving_names, context.reporter.step)
+    for warning in credentials.revoke(inventory, context.state, leaving_names):
+        context.reporter.note(f"warning: {warning}")
     try:
         provider.delete_machines(context.reporter.step)
     except interface.ProvisionError as error:

@@ -6,7 +6,7 @@ from kubeforge import errors
 from kubeforge.inventory import example_addresses, members
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
-from kubeforge.operations.membership import lost_volumes, removal_plan
+from kubeforge.operations.membership import credentials, lost_volumes, removal_plan
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.stages import admin_host
@@ -69,7 +69,10 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
     if new_names or recreated_names:
         ansible.drop_ssh_connections(context.state)
     # Delete the Nodes of recreated machines, which would keep the old machine's identity.
-    drain.delete_nodes(context.state, [name for name in recreated_names if name in old_identities])
+    replaced_names = [name for name in recreated_names if name in old_identities]
+    for warning in credentials.revoke(outcome.inventory, context.state, replaced_names, force=True):
+        context.reporter.note(f"warning: {warning}")
+    drain.delete_nodes(context.state, replaced_names)
     return update_outcome(
         outcome,
         inventory=provisioning.add_connection_details(outcome.inventory, machines, context.state),
@@ -188,6 +191,9 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
     if context.state.is_new_cluster:
         states.write_atomic(context.state.uninitialized_marker, "")
     renewals.import_renewed_certificates(outcome.inventory, context.state, context.now)
+    inventory_in_scope = limited_runs.machines_within_limit(outcome.inventory, context.scope)
+    credentials.readmit(context.state, [machine.name for machine in inventory_in_scope.machines])
+    credentials.delete_revoked_kubelet_certificates(inventory_in_scope, context.state, outcome.facts)
     joining_names = kubelet_certificates.nodes_needing_bootstrap(
         outcome.inventory, outcome.facts, context.state, context.now
     )

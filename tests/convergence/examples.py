@@ -84,6 +84,7 @@ FEATURES = {
     "gateway": Feature({"gateway.enabled": True}),
     "gateway-options": Feature(
         {
+            "gateway.node_selector": {"example.com/rack": "a"},
             "gateway.timeout": "2m",
             "gateway.max_connections": 500,
             "gateway.max_header_kib": 64,
@@ -99,7 +100,8 @@ FEATURES = {
             "gateway.shared_hosts": ["*.shared.example"],
             "gateway.restrict_auth_urls": True,
             "gateway.auth_url_hosts": ["sso.example"],
-        }
+        },
+        worker={"kubeforge_node_labels": {"example.com/rack": "a"}},
     ),
     "dns": Feature(
         {

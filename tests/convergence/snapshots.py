@@ -47,7 +47,7 @@ _GENERATED = (
     (r"\bfd00:10:244:[0-9a-f:]+", "<pod address>"),
     (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "<MAC>"),
     (r"(kube-apiserver-serving:|node-storage\.kubeforge\.io/)[0-9a-f]{24,}", r"\1<hash>"),
-    (r'^\{"[a-z0-9]{6}": \[', '{"<token ID>": ['),
+    (r'^\{("[a-z0-9]{6}": \["[^"]+"\](, )?)+\}', "<token IDs and their nodes>"),
     (r"(--dport |\*:)3\d{4}\b", r"\1<node port>"),
     (r"\b10\.94\.0\.1[01]\d\b", "<load balancer address>"),
     (r"/local-\d+$", "/local-<router ID>"),

@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests import layouts
-from tests.e2e import machines
+from tests.e2e import machines, node_access
+from tests.e2e.busy import update_settings
 from tests.e2e.cluster import Cluster, apply_e2e_overrides
 
+_WITH_REMOVAL = "vip-without-load-balancer"
 _ALLOW_ONE_SESSION = "sed -i '1i MaxSessions 1' /etc/ssh/sshd_config; systemctl try-restart ssh"
 
 
@@ -30,11 +32,15 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         else:
             inventory = apply_e2e_overrides(inventory)
         new_cluster = Cluster(tmp_path, "e2e-layout", inventory)
+        if request.param == _WITH_REMOVAL:
+            update_settings(new_cluster, gateway={"enabled": True})
         cleanup.callback(new_cluster.down)
         yield new_cluster
 
 
-def test_each_layout_passes_up_plan_status_backup_restore_and_down(cluster: Cluster, tmp_path: Path) -> None:
+def test_each_layout_passes_up_plan_status_backup_restore_and_down(
+    cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     assert "a pod reaches a pod by name" in cluster.up()
     assert cluster.changes(cluster.up()) == dict.fromkeys(cluster.addresses, 0)
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
@@ -45,8 +51,15 @@ def test_each_layout_passes_up_plan_status_backup_restore_and_down(cluster: Clus
     cluster.kubectl("create", "secret", "generic", "saved", "--from-literal=key=value")
     cluster.kubeforge("backup", str(backup), seconds=120)
     cluster.kubectl("delete", "secret", "saved")
+    revoked = []
+    if request.node.callspec.params["cluster"] == _WITH_REMOVAL:
+        node_access.check_pod_environment_is_hidden(cluster, "cp1", tmp_path)
+        revoked = node_access.replace_node_and_confine_gateway(
+            cluster, tmp_path, gateway="cp1", former_gateway="cp2", replaced="cp3"
+        )
     cluster.kubeforge("restore", str(backup), "--yes", seconds=300)
     assert cluster.get("secret", "saved", namespace="default")["data"] == {"key": "dmFsdWU="}
+    assert not any(node_access.is_accepted(cluster, path) for path in revoked)
     cluster.kubeforge("status")
 
     cluster.down()

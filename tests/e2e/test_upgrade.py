@@ -9,12 +9,17 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+import yaml
 
+from kubeforge.inventory import load
+from kubeforge.operations.membership import credentials
 from kubeforge.stages.bundle import release
+from kubeforge.state import local as states
 from tests import egress
-from tests.e2e import power_loss, workload_checks
+from tests.e2e import node_access, power_loss, workload_checks
 from tests.e2e.busy import update_settings
 from tests.e2e.cluster import (
     ON_THIS_DISK,
@@ -112,12 +117,14 @@ def old_release(cluster: Cluster, commit: str) -> str:
     return name
 
 
-def test_upgrade_causes_no_disruption(cluster: Cluster, old_release: str) -> None:
+def test_upgrade_causes_no_disruption(cluster: Cluster, old_release: str, tmp_path: Path) -> None:
+    shared_identity = node_access.copy_kubeconfig(cluster, "w1", "kube-proxy", tmp_path)
     plan = cluster.kubeforge("plan", "--no-diff", seconds=180, expect=2).stdout
     assert f"upgrade from {old_release} to {release.release_name()}" in plan
     assert re.search(r"2\. control plane cp1: restart .*kube-apiserver", plan)
     print(run_command_under_traffic(cluster, "up"))
     assert installed_releases(cluster) == {release.release_name()}
+    assert not node_access.is_accepted(cluster, shared_identity)
 
 
 # These run on the upgraded cluster here, and on a new one in their own modules.
@@ -155,6 +162,27 @@ def test_proxy_is_added_after_the_upgrade(cluster: Cluster) -> None:
     update_settings(cluster, http_proxy=proxy)
     cluster.up()
     assert containerd_has_proxy(cluster)
+
+
+@pytest.mark.tier3
+def test_worker_whose_removal_was_interrupted_joins_again(cluster: Cluster, tmp_path: Path) -> None:
+    old = node_access.copy_kubeconfig(cluster, "w2", "kubelet", tmp_path)
+    credentials.revoke(load.load(cluster.inventory), states.ClusterState(cluster.state), ["w2"])
+    cluster.up()
+    assert not node_access.is_accepted(cluster, old)
+    assert node_access.is_accepted(cluster, node_access.copy_kubeconfig(cluster, "w2", "kubelet", tmp_path))
+
+
+def test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    node_access.check_pod_environment_is_hidden(cluster, "w2", tmp_path)
+    node_access.check_removal_revokes_credentials(cluster, "w2", tmp_path)
+    content = yaml.safe_load(cluster.inventory.read_text())
+    del content["all"]["children"]["workers"]["hosts"]["w2"], cluster.addresses["w2"]
+    cluster.inventory.write_text(yaml.safe_dump(content, sort_keys=False))
+    for name in ("deployment/web", "statefulset/db"):
+        cluster.kubectl("-n", NAMESPACE, "rollout", "status", name, "--timeout=90s", seconds=100)
 
 
 def test_rollback_causes_no_disruption(cluster: Cluster, old_release: str) -> None:

@@ -25,6 +25,7 @@ from control_plane.apiserver.authentication import (
     x509,
 )
 from control_plane.apiserver.authentication.audiences import AudienceAgnostic
+from control_plane.apiserver.authentication.revocations import Revocations
 from control_plane.apiserver.storage.interface import Store
 from control_plane.lib.tls import chain_verification
 
@@ -91,13 +92,18 @@ class AuthenticationOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def build_authenticator(
-    options: AuthenticationOptions, store: Store, *, now: Callable[[], float] = time.time
+    options: AuthenticationOptions,
+    store: Store,
+    *,
+    now: Callable[[], float] = time.time,
+    revocations: Revocations | None = None,
 ) -> union.UnionAuthenticator:
     """Builds the chain of enabled authenticators.
 
     Raises: OSError, ValueError, UsageError for files that cannot be read or understood.
     """
     check(options)
+    check_revocation = revocations.check if revocations else None
     authenticators: list[interface.Authenticator] = []
     tokens: list[interface.TokenAuthenticator] = []
     if options.requestheader_client_ca_file:
@@ -119,7 +125,7 @@ def build_authenticator(
         )
     if options.client_ca_file:
         client_cas = chain_verification.CertificateAuthorities(options.client_ca_file, now)
-        authenticators.append(x509.ClientCertificateAuthenticator(client_cas, now))
+        authenticators.append(x509.ClientCertificateAuthenticator(client_cas, now, check_revocation))
     if options.verification_key_files and options.service_account_issuers:
         tokens.append(
             service_account.ServiceAccountAuthenticator(
@@ -129,6 +135,7 @@ def build_authenticator(
                 lookup=options.service_account_lookup,
                 api_audiences=options.audiences,
                 now=now,
+                check_revocation=check_revocation,
             )
         )
     audiences = options.audiences

@@ -85,11 +85,14 @@ class ServiceAccountAuthenticator:
         lookup: bool = True,
         api_audiences: tuple[str, ...] = (),
         now: Callable[[], float] = time.time,
+        check_revocation: Callable[[request.UserInfo, float], None] | None = None,
     ) -> None:
         """Configures verification. ``api_audiences`` defaults to the issuers.
 
         ``lookup`` checks that the objects of a legacy token still exist. Bound tokens are always checked.
+        ``check_revocation`` gets a token's user and the time at which it was issued.
         """
+        self._check_revocation = check_revocation
         self._api_audiences = api_audiences or issuers
         self._issuers = frozenset(issuers)
         self._verification_keys = verification_keys
@@ -121,6 +124,8 @@ class ServiceAccountAuthenticator:
             self._verified_tokens[token] = verified_token
         await self._validate_token(verified_token)
         claims = verified_token.claims
+        if self._check_revocation is not None:
+            self._check_revocation(claims.user, claims.not_before)
         # Tokens stored in Secrets name no audience. They are valid for the API server only.
         valid_for = claims.audiences or self._api_audiences
         matching_audiences = tuple(audience for audience in audiences if audience in valid_for)

@@ -48,8 +48,12 @@ class ClientCertificateAuthenticator:
     """Authenticates client certificates that chain to the client CA."""
 
     def __init__(
-        self, client_cas: chain_verification.CertificateAuthorities, now: Callable[[], float] = time.time
+        self,
+        client_cas: chain_verification.CertificateAuthorities,
+        now: Callable[[], float] = time.time,
+        check_revocation: Callable[[request.UserInfo, float], None] | None = None,
     ) -> None:
+        self._check_revocation = check_revocation
         self._client_cas = client_cas
         self._now = now
 
@@ -57,7 +61,9 @@ class ClientCertificateAuthenticator:
         certificate = credentials.certificate
         if certificate is None:
             return None
-        return client_users.certificate_user(certificate, self._client_cas, self._observe_expiry)
+        return client_users.certificate_user(
+            certificate, self._client_cas, self._observe_expiry, self._check_revocation
+        )
 
     def _observe_expiry(self, expires: float) -> None:
         EXPIRY_COLLECTOR.observe(expires - self._now())

@@ -6,12 +6,15 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Iterable, Sequence
 
+import msgspec
+
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import (
     negotiation,
     options,
+    pod_redaction,
     representations,
     representations_protobuf,
     responses,
@@ -33,6 +36,8 @@ async def get(
         raise errors.bad_request("the export parameter, deprecated since v1.14, is no longer supported")
     version = options.first_query_value(query, "resourceVersion") if query else ""
     reply = await target.registry.get(context, target.storage_namespace(context), context.info.name, version)
+    if isinstance(reply, Entry) and pod_redaction.applies_to(context):
+        reply = pod_redaction.redact(reply)
     if isinstance(reply, Entry) and responses.needs_worker(request, response_format, len(reply.data)):
         return await offloading.offload(
             context.user.name, _build_get_response, request, target, response_format, reply
@@ -71,6 +76,8 @@ async def send_list(
 ) -> http.Response | None:
     """Sends a list, and streams a long one so that it is never fully buffered."""
     page = result.page
+    if pod_redaction.applies_to(context):
+        page = msgspec.structs.replace(page, entries=await pod_redaction.redact_all(page.entries))
     metadata: Object = {"resourceVersion": str(page.revision)}
     if result.continue_token:
         metadata["continue"] = result.continue_token

@@ -21,6 +21,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import (
     options,
+    pod_redaction,
     representations,
     responses,
     warning_headers,
@@ -93,6 +94,7 @@ async def watch(
                 phase,
                 context.user.name,
                 context.after_initial_events or (),
+                redacts_pods=pod_redaction.applies_to(context),
             )
             try:
                 await output.run(event_sender.run())
@@ -123,7 +125,10 @@ class _EventSender:
         phase: float = 0.0,
         user: str = "",
         after_initial_events: Sequence[Callable[[], None]] = (),
+        *,
+        redacts_pods: bool = False,
     ) -> None:
+        self._redacts_pods = redacts_pods
         self._after_initial_events = after_initial_events
         self._user = user
         self._max_inline_bytes = responses.max_inline_bytes(rendering.response_format)
@@ -200,6 +205,8 @@ class _EventSender:
 
     async def _send_initial_events(self) -> None:
         initial_entries = self._open_watch.initial
+        if self._redacts_pods:
+            initial_entries[:] = await pod_redaction.redact_all(initial_entries)
         pacer = offloading.Pacer()
         if initial_entries:
             await self._event_renderer.prepare_initial_events(initial_entries)
@@ -257,8 +264,13 @@ class _EventSender:
                 event_type = _filtered_event_type(event, matches)
                 if event_type is None:
                     continue
+            visible_event = (
+                pod_redaction.redact_event(event, with_previous=event_type != event.type)
+                if self._redacts_pods
+                else event
+            )
             frames.append(
-                self._event_renderer.event_frame(event, event_type or "", self._include_table_columns)
+                self._event_renderer.event_frame(visible_event, event_type or "", self._include_table_columns)
             )
             self._include_table_columns = False
         return frames

@@ -25,7 +25,7 @@ from control_plane.apiserver.filters import cors, request_info
 from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.metrics import RequestMetrics
 from control_plane.apiserver.filters.request_timeout import effective_timeout
-from control_plane.apiserver.request import RequestContext, RequestInfo
+from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, NotRegistered
 from control_plane.component_base import logs, stalls
 
@@ -97,6 +97,12 @@ class Chain:
         self._goaway_chance = goaway_chance
         self._tracing = tracing
         self._audit_id_generator = _generate_audit_ids()
+        self._open_exchanges: set[Exchange] = set()
+
+    def abort_requests(self, is_affected: Callable[[UserInfo], bool]) -> None:
+        """Breaks off the requests in progress, such as watches, of users whose credentials were revoked."""
+        for exchange in [item for item in self._open_exchanges if is_affected(item.authenticated_user)]:
+            exchange.request.connection.abort()
 
     async def handle(self, request: http.Request) -> http.Response | None:
         audit_id = request.headers.get("audit-id", "")
@@ -130,6 +136,7 @@ class Chain:
             self._request_metrics.start_long_running(key)
         task = request.connection.handler_task
         stalls.requests[task] = exchange
+        self._open_exchanges.add(exchange)
         error: errors.StatusError | None = None
         response: http.Response | None = None
         try:
@@ -175,6 +182,7 @@ class Chain:
                 await self._auditor.on_panic(exchange, status_error)
         finally:
             stalls.requests.pop(task, None)
+            self._open_exchanges.discard(exchange)
             # Both would form reference cycles, which a long request takes into the oldest generation.
             task = request.start_callbacks = None
             for release in exchange.release:

@@ -16,7 +16,7 @@ import logging
 
 from cryptography import x509
 
-from control_plane.api import v1
+from control_plane.api import node_credentials, v1
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import format_time, name_of, parse_time
 from control_plane.api.resources import (
@@ -107,7 +107,10 @@ class CsrApprover:
                 age = self._clock.now() - parse_time(csr["metadata"]["creationTimestamp"])
                 return min(max(age.total_seconds(), 1.0), _MAX_RETRY)
         elif spec["signerName"] == CLIENT and is_node_service_request(request, spec):
-            await self._approve_csr(csr, "Auto approving client certificate of a service of the node.")
+            if await self._is_excluded_gateway(requested_subject(request)[0]):
+                log.warning("CSR %s: %s may not run the gateway", name, spec.get("username"))
+            else:
+                await self._approve_csr(csr, "Auto approving client certificate of a service of the node.")
         elif spec["signerName"] == KUBELET_SERVING and not kubelet_serving_csr_error(request, usages):
             if await self._has_only_own_node_sans(spec, request):
                 await self._approve_csr(
@@ -116,6 +119,12 @@ class CsrApprover:
             else:
                 return 5.0 if spec.get("username") == requested_subject(request)[0] else None
         return None
+
+    async def _is_excluded_gateway(self, user: str) -> bool:
+        if not user.startswith(node_credentials.GATEWAY_USER_PREFIX):
+            return False
+        gateways = (await self._load_machine_record()).gateways
+        return gateways is not None and node_credentials.node_of(user, ()) not in gateways
 
     async def _is_authorized(self, spec: v1.CertificateSigningRequestSpec, subresource: str) -> bool:
         review = {

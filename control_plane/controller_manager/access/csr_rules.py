@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from cryptography import x509
 
-from control_plane.api import certificate_names, v1
+from control_plane.api import certificate_names, node_credentials, v1
 
 _CLIENT_USAGES = (
     {"digital signature", "client auth"},
@@ -128,9 +128,7 @@ def is_node_service_request(
     common_name, organizations = requested_subject(request)
     if len(request.subject) != 1 + len(organizations):
         return False
-    if organizations:
-        return any(
-            common_name == f"system:{service}:{node}" and organizations == [f"system:{service}s"]
-            for service in ("kube-network", "node-storage", "gateway", "log-shipper", "metrics-relay")
-        )
-    return common_name == "system:kube-proxy"
+    return any(
+        (common_name, *organizations) == node_credentials.service_identity(service, node)
+        for service in node_credentials.SERVICES
+    )

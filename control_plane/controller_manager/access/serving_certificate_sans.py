@@ -13,11 +13,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from control_plane.api import v1
+from control_plane.api import node_credentials, v1
 from control_plane.api.meta import name_of
 
 #: The name of the ConfigMap in kube-system.
-RECORD_CONFIG_MAP = "kubeforge-machines"
+RECORD_CONFIG_MAP = node_credentials.MACHINES_CONFIG_MAP
 _API_SERVER_NAMES = frozenset(("kubernetes", "localhost", "127.0.0.1", "::1"))
 _TOKEN_USER = "system:bootstrap:"
 _API_PREFIX = "kubernetes.default"
@@ -27,12 +27,14 @@ class MachineRecord(msgspec.Struct, frozen=True):
     """The installer's record of the cluster's machines.
 
     ``machines`` maps node names to addresses, ``api`` lists the API server's names and addresses, and
-    ``joining`` maps bootstrap token IDs to the nodes that may use them.
+    ``joining`` maps bootstrap token IDs to the nodes that may use them. ``gateways`` has the nodes that may
+    run the gateway, or None if all may.
     """
 
     machines: dict[str, list[str]] = {}
     api: list[str] = []
     joining: dict[str, list[str]] = {}
+    gateways: frozenset[str] | None = None
 
 
 def read(config_map: v1.ConfigMap | None) -> MachineRecord:
@@ -45,6 +47,7 @@ def read(config_map: v1.ConfigMap | None) -> MachineRecord:
         msgspec.json.decode(data.get("machines") or "{}", type=dict[str, list[str]]),
         msgspec.json.decode(data.get("api") or "[]", type=list[str]),
         msgspec.json.decode(data.get("joining") or "{}", type=dict[str, list[str]]),
+        node_credentials.parse_gateways(data),
     )
 
 

@@ -43,6 +43,7 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import OWNER_INDEX, index_by_controller
 from control_plane.controller_manager.service import gateway_nodes, gateway_objects, ingress_controller
 from control_plane.controller_manager.service.certificate_rbac import CertificateAccess
+from control_plane.controller_manager.service.gateway_placement import GatewayPlacement
 from control_plane.controller_manager.service.host_records import HostRecords, remove_records
 from control_plane.lib.gateway import gateway_api, kinds
 
@@ -91,6 +92,7 @@ class GatewayApiController:
         self._config_map_watches = ObjectWatches(
             context.client, CONFIG_MAPS, context.clock, self._enqueue_sync
         )
+        self._placement = GatewayPlacement(informers, lambda: self._controller.enqueue(_SYNC))
         self._referenced_secrets: set[ObjectKey] = set()
         self._service_informer.on_change(self._enqueue_sync)
         self._slice_informer.on_change(self._on_slice)
@@ -131,6 +133,7 @@ class GatewayApiController:
             self._namespace_informer,
             self._role_informer,
             self._secret_informer,
+            self._placement.informer,
         )
 
     async def run(self) -> None:
@@ -188,7 +191,7 @@ class GatewayApiController:
                 refused_hosts=self._host_records.refused,
             ),
         )
-        nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())
+        nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list(), self._placement.nodes)
         for verdict in plan.gateways:
             with self._isolate_errors("/".join(key_of(verdict.gateway))):
                 await self._reconcile_gateway(verdict, nodes, is_balanced=is_balanced)
@@ -372,11 +375,13 @@ class GatewayApiController:
             if name_of(role) == ROLE
         }
         for namespace in sorted(namespaces):
-            names = (
+            secret_names, map_names = (
                 {key.name for key in keys if key.namespace == namespace} for keys in (secrets, config_maps)
             )
             with self._isolate_errors(f"certificates of {namespace}"):
-                await self._certificate_access.grant_access(namespace, *names)
+                await self._certificate_access.grant_access(
+                    namespace, secret_names, map_names, self._placement.nodes
+                )
 
 
 def _is_managed(item: Mapping[str, Any]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -23,9 +23,13 @@ class GatewayNode(msgspec.Struct, frozen=True):
     told: tuple[str, ...]
 
 
-def select_gateway_nodes(nodes: Iterable[v1.Node]) -> list[GatewayNode]:
-    """Returns the ready nodes that accept external traffic, or all ready nodes if each is excluded."""
-    ready_nodes = sorted((node for node in nodes if is_condition_true(node, "Ready")), key=name_of)
+def select_gateway_nodes(nodes: Iterable[v1.Node], names: Container[str] | None = None) -> list[GatewayNode]:
+    """Returns the ready nodes that accept external traffic, or all ready nodes if each is excluded.
+
+    ``names`` has the nodes that run the gateway, unless all do.
+    """
+    candidates = (node for node in nodes if names is None or name_of(node) in names)
+    ready_nodes = sorted((node for node in candidates if is_condition_true(node, "Ready")), key=name_of)
     selected_nodes = [node for node in ready_nodes if _EXCLUDED not in labels_of(node)] or ready_nodes
     return [
         GatewayNode(name_of(node), node_ips, _advertised_addresses(node, node_ips))

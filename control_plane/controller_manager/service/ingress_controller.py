@@ -44,6 +44,7 @@ from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateAccess
+from control_plane.controller_manager.service.gateway_placement import GatewayPlacement
 from control_plane.lib.gateway import host_claims, ingress, ingress_classes
 from control_plane.lib.gateway.nginx import htpasswd
 
@@ -124,6 +125,7 @@ class IngressController:
         self._secret_informer = informers.informer(
             SECRETS, transform=strip_unneeded_secret_data, field_selector=EXCLUDE_HELM_SECRETS
         )
+        self._placement = GatewayPlacement(informers, self._on_placement)
         self._ingress_informer.on_change(self._on_ingress)
         self._ingress_class_informer.on_change(self._enqueue_all)
         self._ingress_class_informer.add_handler(
@@ -149,6 +151,7 @@ class IngressController:
             self._slice_informer,
             self._node_informer,
             self._namespace_informer,
+            self._placement.informer,
         ):
             await informer.wait_for_sync()
         await self._ingress_informer.wait_for_sync()
@@ -165,6 +168,10 @@ class IngressController:
         self._controller.enqueue(SHARED_OBJECTS_KEY)
         for item in self._ingress_informer.lister.list():
             self._on_ingress(item)
+
+    def _on_placement(self) -> None:
+        self._enqueue_all({})
+        self._on_ingress_class(*self._ingress_class_informer.lister.list())
 
     def _on_ingress_class(self, *versions: Object) -> None:
         """Updates the access to the old and the new default certificate."""
@@ -224,7 +231,7 @@ class IngressController:
             )
         uses_load_balancer = self._gateway_mode == "load-balancer"
         existing_service = self._service_informer.lister.get(SERVICE, NAMESPACE)
-        nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())
+        nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list(), self._placement.nodes)
         families = gateway_nodes.ip_family_spec(nodes)
         if uses_load_balancer and existing_service is None:
             self._service_informer.cache_own_write(
@@ -271,7 +278,7 @@ class IngressController:
             self._ingress_informer.lister.list(namespace), self._ingress_class_informer.lister.list()
         )
         await self._certificate_access.grant_access(
-            namespace, {key.name for key in keys if key.namespace == namespace}
+            namespace, {key.name for key in keys if key.namespace == namespace}, nodes=self._placement.nodes
         )
 
     async def _update_ingress_status(self, key: ObjectKey) -> None:
@@ -287,7 +294,7 @@ class IngressController:
     def _load_balancer_addresses(self) -> Sequence[Mapping[str, Any]]:
         if self._gateway_mode == "nodes":
             return gateway_nodes.load_balancer_addresses(
-                gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())
+                gateway_nodes.select_gateway_nodes(self._node_informer.lister.list(), self._placement.nodes)
             )[:_MAX_STATUS_ADDRESSES]
         status = (self._service_informer.lister.get(SERVICE, NAMESPACE) or {}).get("status") or {}
         return [

@@ -72,8 +72,8 @@ _EXPIRED_MESSAGE = "x509: certificate has expired or is not yet valid"
 class ClientCertificate(msgspec.Struct, frozen=True):
     """The contents of a verified client certificate.
 
-    Times are POSIX seconds. ``not_before`` and ``not_after`` cover the whole chain, and ``expires`` is the
-    leaf's.
+    Times are POSIX seconds. ``not_before`` and ``not_after`` cover the whole chain, and ``starts`` and
+    ``expires`` are the leaf's.
     """
 
     common_name: str
@@ -83,6 +83,7 @@ class ClientCertificate(msgspec.Struct, frozen=True):
     not_after: float
     expires: float
     sha256: str
+    starts: float = 0.0
 
 
 def _parse_certificate(der: bytes) -> x509.Certificate:
@@ -258,6 +259,7 @@ class CertificateAuthorities:
             min(link.not_valid_after_utc.timestamp() for link in chain),
             leaf.not_valid_after_utc.timestamp(),
             hashlib.sha256(peer.der).hexdigest(),
+            leaf.not_valid_before_utc.timestamp(),
         )
 
     def _build_chain(

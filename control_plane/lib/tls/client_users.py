@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from control_plane.api import errors, memo
+from control_plane.api import errors, memo, node_credentials
 from control_plane.api.user_info import UserInfo
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 
@@ -32,11 +32,12 @@ def certificate_user(
     peer: PeerCertificate,
     cas: CertificateAuthorities,
     observe_expiry: Callable[[float], None] | None = None,
+    check_revocation: Callable[[UserInfo, float], None] | None = None,
 ) -> UserInfo | None:
     """Returns the certificate's user, or None if it has no common name. Call this for every request.
 
     The common name is the user, and the organizations are its groups. ``observe_expiry`` gets the POSIX time
-    at which a valid certificate expires.
+    at which a valid certificate expires, and ``check_revocation`` the one at which it was issued.
 
     Raises: StatusError 401 if the certificate is not valid now.
     """
@@ -46,7 +47,12 @@ def certificate_user(
         raise errors.unauthorized(f"verifying certificate failed: {error}") from error
     if observe_expiry is not None:
         observe_expiry(certificate.expires)
-    return _user_from_certificate(certificate) if certificate.common_name else None
+    if not certificate.common_name:
+        return None
+    user = _user_from_certificate(certificate)
+    if check_revocation is not None:
+        check_revocation(user, certificate.starts + node_credentials.BACKDATE_SECONDS)
+    return user
 
 
 @memo.register_cache

@@ -294,7 +294,7 @@ SERVICES = (
 )
 GATEWAY = Feature(
     name="gateway",
-    runs=lambda inventory, machine: machine.is_node and inventory.settings.gateway.enabled,
+    runs=lambda inventory, machine: inventory.runs_gateway(machine),
     role="gateway",
     units=("gateway", "gateway-haproxy"),
     traffic=_gateway_traffic,

@@ -13,7 +13,7 @@ from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
 from kubeforge.inventory import model, node_cidrs
 from kubeforge.operations.backup import restored_objects
-from kubeforge.state import encryption, encryption_keys
+from kubeforge.state import encryption, encryption_keys, revocations
 from kubeforge.state import local as states
 
 NO_KEYS = keys.Keys("")
@@ -117,6 +117,8 @@ def plan_adaptation(
         keys=given if keeps_old_keys and given else managed_keys,
         custom_encryption=has_custom_encryption,
         live=live or {},
+        revocations=revocations.read(state),
+        gateways=inventory.confined_gateways,
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
     try:

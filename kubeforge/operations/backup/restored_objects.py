@@ -15,10 +15,11 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api.meta import Object
+from control_plane.api.node_credentials import Revocation
 from control_plane.lib.datastore_files import encryption_at_rest, entries, keys
 from kubeforge.config import families
+from kubeforge.operations.backup import restored_access, restored_volumes
 from kubeforge.operations.backup import restored_nodes as nodes
-from kubeforge.operations.backup import restored_volumes
 
 Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"
@@ -49,6 +50,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
     By node name, `live` has the Nodes before the restore, if the API could be asked, and `taints` those of
     the inventory. `custom_encryption` means that the API servers use the user's own EncryptionConfiguration.
+    `revocations` come from the state, and `gateways` are the nodes to which the gateway is confined.
     """
 
     authority: str
@@ -60,6 +62,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
     custom_encryption: bool = False
     all_pod_cidrs: tuple[families.Network, ...] = ()
+    revocations: Mapping[str, Revocation] = {}
+    gateways: Sequence[str] | None = None
 
     def encrypt(self, original: Entry, key: str, plaintext: bytes) -> bytes:
         """Encrypt a changed object. With a custom configuration, it keeps the key of `original`."""
@@ -114,8 +118,11 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
     unreadable_keys: list[str] = []
     encrypted_by_kms: list[str] = []
     node_entry: Entry = (_NODES, b"")
+    config_map_entry: Entry = (_ROOT_CA_KEY, b"")
     for entry in stored:
         key, value = entry
+        if key.startswith(restored_access.CONFIG_MAPS):
+            config_map_entry = entry
         if key.startswith(_NODES):
             node_entry = entry
         if adapter.is_obsolete(key):
@@ -138,6 +145,11 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
         for name in target.nodes & target.live.keys() - adapter.restored_nodes:
             node = entries.encode(nodes.to_stored_form(target.live[name]), b"\n")
             changes[_NODES + name] = target.encrypt(node_entry, _NODES + name, node)
+    if target.revocations and any(key.startswith(restored_access.CONFIG_MAPS) for key in encrypted_keys):
+        adapter.notes.append("the credentials of removed nodes may work again until you run: kubeforge up")
+    elif target.revocations and not adapter.has_revocations:
+        key, record = restored_access.REVOCATIONS_KEY, restored_access.new_record(target.revocations)
+        changes[key] = target.encrypt(config_map_entry, key, entries.encode(record, b"\n"))
     adapter.notes += _undecryptable_warnings(encrypted_keys)
     if adapter.removed_nodes:
         adapter.notes.append(
@@ -193,11 +205,16 @@ class _Adapter:
         self.removed_nodes: list[str] = []
         self.persistent_volumes: list[Object] = []
         self.restored_nodes: set[str] = set()
+        self.has_revocations = False
         self._adapters_by_key_prefix: dict[str, Callable[[Object], Object | None]] = {
             "/registry/pods/": self._adapt_pod,
             "/registry/persistentvolumes/": self._collect_volume,
             _NODES: self._adapt_node,
+            restored_access.REVOCATIONS_KEY: self._adapt_access_record,
+            restored_access.MACHINES_KEY: self._adapt_access_record,
         }
+        if not self.is_other_cluster:
+            self._adapters_by_key_prefix[restored_access.TOKENS_PREFIX] = restored_access.without_own_token
         if self.is_other_cluster:
             self._adapters_by_key_prefix |= {
                 "/registry/configmaps/": self._adapt_config_map,
@@ -248,6 +265,17 @@ class _Adapter:
         )
         self.notes += nodes.dropped_node_settings(node, new_obj)
         return new_obj
+
+    def _adapt_access_record(self, config_map: Object) -> Object:
+        key, target = restored_access.CONFIG_MAPS + config_map["metadata"]["name"], self._target_cluster
+        if key == restored_access.MACHINES_KEY:
+            return restored_access.with_gateways(config_map, target.gateways)
+        if key != restored_access.REVOCATIONS_KEY:
+            return config_map
+        self.has_revocations = True
+        return restored_access.with_revocations(
+            config_map, target.revocations, is_other_cluster=self.is_other_cluster
+        )
 
     def _adapt_config_map(self, config_map: Object) -> Object | None:
         if _CREDENTIAL in (config_map["metadata"].get("labels") or {}):

@@ -1,4 +1,4 @@
-"""Removes machines: drains them, removes them from etcd and the API, and resets them.
+"""Removes machines: drains them, revokes their credentials, removes them from the cluster, and resets them.
 
 An interrupted removal can be repeated, because a machine stays recorded as a member until the last step.
 """
@@ -13,7 +13,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.membership import etcd, quorum_check, removal_plan
+from kubeforge.operations.membership import credentials, etcd, quorum_check, removal_plan
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import drain, local_volume_cleanup
 from kubeforge.stages.converge import stage as converge
@@ -66,7 +66,8 @@ def remove_machines(
     `inventory` says how to reach them. `force` does not wait for evictions. Machines that KubeForge created
     are deleted, unless they are `rejoining`.
 
-    Raises: errors.VerifyError if etcd would lose quorum or pods are not evicted within `timeout` seconds.
+    Raises: errors.VerifyError if etcd would lose quorum, pods are not evicted within `timeout` seconds, or
+    the API does not record the revocation.
     """
     holders = {member.name for member in removal_plan.datastore_members(members.read(state))}
     if holders and holders <= {member.name for member in to_remove}:
@@ -98,6 +99,8 @@ def remove_machines(
                 etcd.check(*voter_connection, member.name)
             if not force:
                 drain.drain_nodes(inventory, state, names, progress, timeout=timeout, control_plane=True)
+            # The drain needs the kubelets. Nothing has been destroyed yet.
+            warnings += credentials.revoke(inventory, state, names, force=force)
             if voter_connection:
                 progress(member.name, "leaving etcd")
                 etcd.remove(*voter_connection, member.name)

@@ -22,7 +22,7 @@ from kubeforge.inventory import hybrid, model, upstream
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
-from kubeforge.stages.pki import apiserver_sans
+from kubeforge.stages.pki import apiserver_sans, bootstrap_tokens
 
 MANAGED_BY_LABEL = ("app.kubernetes.io/managed-by", "kubeforge")
 MANAGED_BY = dict([MANAGED_BY_LABEL])
@@ -113,7 +113,7 @@ def template_values(
 ) -> dict[str, Any]:
     """Return the template variables.
 
-    `bootstrap_token` is valid for the `joining` nodes, and an empty one omits its Secret.
+    The tokens of the `joining` nodes are derived from `bootstrap_token`, and an empty one omits them.
     `has_default_class` means that the cluster has another default StorageClass, and
     `has_default_snapshots` the same for node-storage's VolumeSnapshotClass. `has_dns_without_pods` means that
     cluster-dns alone serves the cluster so far, which only a setting changes. The variable `optional` holds
@@ -125,6 +125,11 @@ def template_values(
     has_cloud_class = settings.cloud.csi and csi.cloud_driver(settings) is not None
     corefile = dns.render_corefile(settings.dns, settings.cluster_domain)
     adds_dns_pods = inventory.prefers_dns_pods and not has_dns_without_pods
+    node_tokens = {
+        name: bootstrap_tokens.token_for_node(bootstrap_token, name)
+        for name in sorted(joining)
+        if bootstrap_token
+    }
     optional_features = {
         "cluster_dns": True,
         # With an external provider, CoreDNS belongs to the user even if KubeForge once deployed it.
@@ -167,10 +172,12 @@ def template_values(
         "machines": {
             machine.name: [*filter(None, (machine.address, machine.second))] for machine in inventory.cluster
         },
+        "gateways": inventory.confined_gateways,
         "api_names": list(apiserver_sans.sans_for_cluster(inventory)),
         "bootstrap_token": bootstrap_token,
         "bootstrap_expiration": expiration,
-        "joining": sorted(joining),
+        "node_tokens": node_tokens,
+        "nodes_by_token": {token.partition(".")[0]: [name] for name, token in node_tokens.items()},
         "test_image": settings.images.test or images.BUSYBOX,
         "own_image": not settings.images.test,
         "cloud_provider": inventory.cloud_provider,

@@ -30,6 +30,7 @@ from kubeforge.stages.builtin_objects import (
     metal_services,
     node_labeling,
     pruning,
+    revocation_record,
     snapshot_crds,
 )
 from kubeforge.stages.builtin_objects.admin_client import (
@@ -135,7 +136,7 @@ async def _run_stage(
         await creation_block.remove_leftover_block(api)
         changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
         changes += await _label_nodes(api, inventory, progress, limit)
-        await _delete_bootstrap_tokens(api)
+        await delete_bootstrap_tokens(api)
     return tuple(changes)
 
 
@@ -212,6 +213,11 @@ async def _apply_objects(
         and await _has_dns_without_pods(api),
     )
     changes: list[Change] = []
+    if await revocation_record.synchronize(api, state, dry_run=dry_run):
+        changes.append(Change(name=revocation_record.DISPLAY_NAME, action="update"))
+    if token and not dry_run:
+        # An aborted run's token would be valid for any node once the record no longer lists it.
+        await delete_bootstrap_tokens(api, keep=values["nodes_by_token"])
     directory = resources.path("templates/addons")
     objects = manifests.render(directory, values)
     if inventory.settings.gateway.enabled:
@@ -327,13 +333,14 @@ async def _remove_if_managed(api: rest.Client, obj: Object, *, dry_run: bool) ->
     return True
 
 
-async def _delete_bootstrap_tokens(api: rest.Client) -> None:
-    """Delete KubeForge's bootstrap tokens, now that all nodes have joined."""
+async def delete_bootstrap_tokens(api: rest.Client, keep: Collection[str] = ()) -> None:
+    """Delete KubeForge's bootstrap tokens, except those with the IDs in `keep`."""
     secrets = await api.list(
         api_resources.SECRETS, "kube-system", field_selector="type=bootstrap.kubernetes.io/token"
     )
     for secret in filter(manifests.is_managed_by_kubeforge, secrets.items):
-        await _remove_if_managed(api, secret, dry_run=False)
+        if secret["metadata"]["name"].removeprefix("bootstrap-token-") not in keep:
+            await _remove_if_managed(api, secret, dry_run=False)
 
 
 async def apply_object(

@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from control_plane.api import node_credentials
 from control_plane.lib.tls import certificates
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
@@ -98,15 +99,13 @@ METRICS_SERVER = Leaf(
 
 def _node_kubeconfig(name: str, machine: model.Machine) -> Kubeconfig:
     """Return a service's per-node kubeconfig, so that requests are attributable and no key is shared."""
-    identity = f"system:{name}:{machine.name}"
-    return Kubeconfig(
-        path=f"{name}.conf", user=identity, subject=_client_subject(identity, f"system:{name}s")
-    )
+    user, group = node_credentials.service_identity(name, machine.name)
+    return Kubeconfig(path=f"{name}.conf", user=user, subject=_client_subject(user, group))
 
 
 def _node_kubeconfigs(inventory: model.Inventory, machine: model.Machine) -> tuple[Kubeconfig, ...]:
     settings = inventory.settings
-    configs = (_component_kubeconfig("kube-proxy"), _node_kubeconfig("kube-network", machine))
+    configs = (_node_kubeconfig("kube-proxy", machine), _node_kubeconfig("kube-network", machine))
     has_storage = node_storage.is_enabled(settings.node_storage, settings.provider)
     return (*configs, _node_kubeconfig("node-storage", machine)) if has_storage else configs
 
@@ -166,7 +165,7 @@ def machine_files(inventory: model.Inventory, machine: model.Machine) -> Machine
             leaf_certs += (METRICS_SERVER,)
     if is_node:
         kubeconfigs += _node_kubeconfigs(inventory, machine)
-        if inventory.settings.gateway.enabled:
+        if inventory.runs_gateway(machine):
             kubeconfigs += (_node_kubeconfig("gateway", machine),)
         if inventory.settings.logs.store and inventory.settings.logs.pod_labels:
             kubeconfigs += (_node_kubeconfig("log-shipper", machine),)

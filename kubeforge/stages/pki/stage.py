@@ -11,16 +11,19 @@ import secrets
 from pathlib import Path
 
 import msgspec
+from cryptography import x509
 
+from control_plane.api import node_credentials
 from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
 from kubeforge.config import hardening
 from kubeforge.inventory import model
-from kubeforge.stages.pki import desired_certificates, encryption, kubeconfig, rotation
+from kubeforge.stages.pki import bootstrap_tokens, desired_certificates, encryption, kubeconfig, rotation
 from kubeforge.state import local as states
+from kubeforge.state import revocations
 
 _TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
-_TOKEN_ALPHABET = "abcdefghijklmnopqrstuvwxyz0123456789"
+_SHARED_PROXY_SUBJECT = certificates.Subject(common_name=node_credentials.PROXY_USER)
 ADMIN_HOST = ""
 """The value of `Change.machine` for files on the admin host."""
 
@@ -35,7 +38,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The stage's changes, and the bootstrap token, which is empty if no node has to join.
+    """The stage's changes, and the secret of the nodes' bootstrap tokens, which is empty if none joins.
 
     With `encrypts_later`, another run has to start the encryption of Secrets once the key is distributed.
     """
@@ -112,6 +115,7 @@ class _PkiReconciler:
         self.needs_fresh_token = joining is not None
         self.joining_nodes = self._nodes_still_joining() if joining is None else joining
         self.pki_settings = inventory.settings.pki
+        self.revocations = revocations.read(state)
         self.changes: list[Change] = []
         self.warnings: list[str] = []
         self.shared_files: dict[str, bytes] = {}
@@ -252,7 +256,7 @@ class _PkiReconciler:
         if not self.needs_fresh_token and path.exists() and _TOKEN.match(text := path.read_text().strip()):
             return text
         token = ".".join(
-            "".join(secrets.choice(_TOKEN_ALPHABET) for _ in range(length)) for length in (6, 16)
+            "".join(secrets.choice(bootstrap_tokens.ALPHABET) for _ in range(length)) for length in (6, 16)
         )
         self._write_unless_dry_run(path, token + "\n")
         self._record_change(ADMIN_HOST, "pki/bootstrap-token", "create", "missing")
@@ -311,7 +315,12 @@ class _PkiReconciler:
         if machine.name in self.joining_nodes:
             path = tree / states.BOOTSTRAP_KUBECONFIG
             paths_to_keep.add(path)
-            text = self._render_kubeconfig("tls-bootstrap-token-user", None, cas["ca"], token)
+            text = self._render_kubeconfig(
+                "tls-bootstrap-token-user",
+                None,
+                cas["ca"],
+                bootstrap_tokens.token_for_node(token, machine.name),
+            )
             self._ensure_file(path, machine.name, path.name, text.encode())
         for path in sorted(tree.rglob("*")):
             if path.is_file() and path not in paths_to_keep:
@@ -325,7 +334,14 @@ class _PkiReconciler:
         self, subject: certificates.Subject, ca: certificates.CertificateAuthority, *, renews: bool = True
     ) -> certificates.Pair:
         lifetime = self.pki_settings.leaf_lifetime if renews else self.pki_settings.ca_lifetime
-        return certificates.issue_key_pair(subject, ca, self.pki_settings.algorithm, lifetime, self.now)
+        now = self.now
+        if revocation := self._revocation_of(subject):
+            # The run may have started before the node was removed, or by a clock that is behind.
+            now = max(now, datetime.datetime.fromtimestamp(revocation.time + 1, datetime.UTC))
+        return certificates.issue_key_pair(subject, ca, self.pki_settings.algorithm, lifetime, now)
+
+    def _revocation_of(self, subject: certificates.Subject) -> node_credentials.Revocation | None:
+        return self.revocations.get(node_credentials.node_of(subject.common_name, [subject.organization]))
 
     def _replacement_reason(
         self,
@@ -366,6 +382,12 @@ class _PkiReconciler:
         old_content = path.read_text() if path.exists() else ""
         pair = certificate_files.client_pair_from_kubeconfig(old_content) if old_content else None
         reason = self._replacement_reason(pair, config.subject, ca)
+        if pair and reason != "unreadable":
+            certificate = x509.load_pem_x509_certificate(pair.certificate)
+            if revocations.was_revoked(certificate, self._revocation_of(config.subject)):
+                reason = "revoked"
+            if certificates.subject_of(certificate) == _SHARED_PROXY_SUBJECT:
+                self._write_unless_dry_run(revocations.shared_proxy_marker(self.state), "")
         if not reason and old_content == self._render_kubeconfig(config.user, pair, ca):
             return
         self._record_change(

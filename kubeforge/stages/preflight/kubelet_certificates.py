@@ -9,10 +9,12 @@ from collections.abc import Mapping, Sequence
 
 from cryptography import x509
 
+from control_plane.api.node_credentials import Revocation
 from control_plane.lib.tls import certificates
 from kubeforge.inventory import model
 from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
+from kubeforge.state import revocations
 
 UNIT = "kubelet.service"
 FactsByMachine = Mapping[str, facts.Facts]
@@ -26,12 +28,24 @@ def nodes_needing_bootstrap(
     now: datetime.datetime,
 ) -> frozenset[str]:
     """Return the nodes that have no valid client certificate."""
-    cas = _load_ca_certificates(state)
+    cas, recorded = _load_ca_certificates(state), revocations.read(state)
     return frozenset(
         machine.name
         for machine in inventory.cluster
         if _load_if_valid(field_errors[machine.name].kubelet_client, cas, now) is None
+        or is_revoked(field_errors[machine.name], recorded.get(machine.name))
     )
+
+
+def is_revoked(fact: facts.Facts, revocation: Revocation | None) -> bool:
+    """Return whether the kubelet has a client certificate from before its node was removed."""
+    if revocation is None:
+        return False
+    try:
+        certificate = x509.load_der_x509_certificate(base64.b64decode(fact.kubelet_client))
+    except ValueError:
+        return False
+    return revocations.was_revoked(certificate, revocation)
 
 
 def enable_verification(

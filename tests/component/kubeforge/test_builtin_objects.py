@@ -144,7 +144,9 @@ def test_second_up_writes_nothing(cluster: Cluster) -> None:
         ]
 
     settings = {"node_storage": {"enabled": True}, "monitoring": {"enabled": True}}
-    stage.run(*cluster.admin_host(settings), "abcdef.0123456789abcdef", lambda *_: None)
+    inventory, state = cluster.admin_host(settings)
+    states.write_atomic(state.machines_dir / "w1" / states.BOOTSTRAP_KUBECONFIG, "")
+    stage.run(inventory, state, "abcdef.0123456789abcdef", lambda *_: None)
     before = int(revision())
     assert cluster.converge(settings) == {}
     for resource in manifests.RESOURCES.values():
@@ -154,7 +156,7 @@ def test_second_up_writes_nothing(cluster: Cluster) -> None:
         for obj in response.json.get("items", ()) if response.status == 200 else ():
             if resource.kind not in ("CustomResourceDefinition", "ValidatingAdmissionPolicy"):  # their status
                 assert int(obj["metadata"]["resourceVersion"]) < before, obj["metadata"]["name"]
-    assert "abcdef" in cluster.get(f"{_MAPS}/kubeforge-machines")["data"]["joining"]
+    assert '["w1"]' in cluster.get(f"{_MAPS}/kubeforge-machines")["data"]["joining"]
     assert "delete StorageClass node-storage" in cluster.converge({})
 
 

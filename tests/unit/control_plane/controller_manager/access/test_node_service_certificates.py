@@ -12,7 +12,11 @@ from control_plane.lib.tls import certificates
 @pytest.mark.parametrize(
     ("common_name", "organization", "user", "approved"),
     [
-        pytest.param("system:kube-proxy", "", "system:node:w1", True, id="kube-proxy"),
+        pytest.param("system:kube-proxy", "system:kube-proxy:w1", "system:node:w1", True, id="kube-proxy"),
+        pytest.param(
+            "system:kube-proxy", "system:kube-proxy:w2", "system:node:w1", False, id="another-proxy"
+        ),
+        pytest.param("system:kube-proxy", "", "system:node:w1", False, id="shared-proxy"),
         pytest.param(
             "system:kube-network:w1", "system:kube-networks", "system:node:w1", True, id="kube-network"
         ),

@@ -30,6 +30,12 @@ def test_gateway_nodes_are_ready_workers_with_control_plane_as_fallback() -> Non
     ]
 
 
+def test_confined_gateway_never_falls_back_to_other_nodes() -> None:
+    nodes = [node("a", 1, excluded=True), node("b", 2), node("c", 3, ready=False)]
+    assert [selected.node for selected in gateway_nodes.select_gateway_nodes(nodes, {"a"})] == ["a"]
+    assert gateway_nodes.select_gateway_nodes(nodes, {"c"}) == []
+
+
 def test_dual_stack_gateway_nodes_get_addresses_and_slices_per_family() -> None:
     dual_stack = node("a", 1, external="192.0.2.1")
     dual_stack["status"]["addresses"].append({"type": "InternalIP", "address": "fd00::1"})

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from control_plane.api import node_storage
+from control_plane.api.node_credentials import Revocation
 from control_plane.apiserver.storage import sqlite_table
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge.operations.backup import locations, restored_objects
@@ -40,6 +41,27 @@ NONE = keys.Keys("")
 def changed_object(adaptation: restored_objects.Adaptation, path: str) -> Any:
     value = adaptation.changes[f"/registry/{path}"]
     return None if value is None else entries.decode(value)
+
+
+@pytest.mark.parametrize("ca", ["new", "old"])
+@pytest.mark.parametrize("has_record", [False, True])
+def test_restore_gives_no_node_its_former_access(ca: str, has_record: bool) -> None:
+    record, machines = (f"configmaps/kube-system/kubeforge-{name}" for name in ("revocations", "machines"))
+    token = "secrets/kube-system/bootstrap-token-abcdef"
+    labels = {"app.kubernetes.io/managed-by": "kubeforge"}
+    saved = {"w2": "replaced 1970-01-01T00:00:01Z", "w3": "removed 1970-01-01T00:00:01Z"}
+    data = [
+        root_ca(ca),
+        stored_entry(machines, data={"api": "[]"}),
+        stored_entry(token, metadata={"labels": labels}, type="bootstrap.kubernetes.io/token"),
+        *([stored_entry(record, data=saved)] if has_record else []),
+    ]
+    target = target_cluster(revocations={"w2": Revocation(2, True)}, gateways=["w1"])
+    adaptation = restored_objects.adapt_backup(data, target, NONE)
+    kept = saved if has_record and ca == "new" else {}
+    assert changed_object(adaptation, record)["data"] == kept | {"w2": "removed 1970-01-01T00:00:02Z"}
+    assert changed_object(adaptation, machines)["data"] == {"api": "[]", "gateways": '["w1"]'}
+    assert changed_object(adaptation, token) is None
 
 
 def test_restore_to_same_cluster_changes_only_removed_machines() -> None:

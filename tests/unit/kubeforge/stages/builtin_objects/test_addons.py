@@ -15,6 +15,7 @@ from kubeforge.config import cloud, monitoring, node_storage, providers, schema
 from kubeforge.config.images import CsiImages, ImageSettings
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import csi, manifests, node_labeling
+from kubeforge.stages.pki import bootstrap_tokens
 
 INVENTORY = load.load(Path(__file__).parents[5] / "inventories" / "local.yml")
 FOLDER = resources.path("templates/addons")
@@ -48,10 +49,13 @@ def test_every_addon_template_renders_to_known_resource_kinds() -> None:
     values = manifests.template_values(INVENTORY, b"CA", token, "2026-01-02T00:00:00Z", {"w2", "w1"})
     objects = {manifests.display_name(obj): obj for obj in manifests.render(FOLDER, values)}
     assert all((obj["apiVersion"], obj["kind"]) in manifests.RESOURCES for obj in objects.values())
-    secret = objects["Secret kube-system/bootstrap-token-abcdef"]
-    assert base64.b64decode(secret["data"]["token-secret"]) == b"0123456789abcdef"
+    (first_id, first_secret), (second_id, _) = (
+        bootstrap_tokens.token_for_node(token, name).split(".") for name in ("w1", "w2")
+    )
+    secret = objects[f"Secret kube-system/bootstrap-token-{first_id}"]
+    assert base64.b64decode(secret["data"]["token-secret"]).decode() == first_secret
     record = objects["ConfigMap kube-system/kubeforge-machines"]["data"]
-    assert json.loads(record["joining"]) == {"abcdef": ["w1", "w2"]}
+    assert json.loads(record["joining"]) == {first_id: ["w1"], second_id: ["w2"]}
     assert objects["Service kube-system/kube-dns"]["spec"]["clusterIP"] == "10.96.0.10"
 
 

@@ -17,7 +17,7 @@ from kubeforge import errors
 from kubeforge.config.api_endpoint import ApiSettings
 from kubeforge.config.pki import Algorithm
 from kubeforge.inventory import load, model
-from kubeforge.stages.pki import encryption, rotation, stage
+from kubeforge.stages.pki import bootstrap_tokens, encryption, rotation, stage
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -151,7 +151,8 @@ def test_bootstrap_token_is_created_for_joining_nodes_and_removed_after(
     assert stage.run(inventory, state, NOW).bootstrap_token == first
     second = stage.run(inventory, state, NOW, joining=frozenset({"w2"})).bootstrap_token
     assert second not in ("", first) and machines_with_bootstrap_kubeconfig() == {"w2"}
-    assert second in (state.machines_dir / "w2" / "bootstrap-kubelet.conf").read_text()
+    text = (state.machines_dir / "w2" / "bootstrap-kubelet.conf").read_text()
+    assert bootstrap_tokens.token_for_node(second, "w2") in text and second not in text
     stage.remove_bootstrap_token(state)
     assert not machines_with_bootstrap_kubeconfig() and not (state.pki_dir / "bootstrap-token").exists()
     result = stage.run(inventory, state, NOW, joining=frozenset())
