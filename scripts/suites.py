@@ -96,7 +96,11 @@ def run_suite(suite: Suite, reports: Path, *, in_background: bool = False) -> Re
     ):
         is_running = True
         while is_running:
-            time.sleep(0.1)
+            try:
+                time.sleep(0.1)
+            except KeyboardInterrupt:
+                process.wait()  # It got the signal too, and may have a cluster to remove.
+                raise
             is_running = process.poll() is None
             if chunk := reader.read():
                 chunks.append(chunk)
