@@ -17,13 +17,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace
 from tests.e2e.cluster import eventually
+from tests.support import certs
 
 #: From a review's ``request`` to its ``response``, without the uid.
 Answer = Callable[[Object], Object]
@@ -41,19 +38,9 @@ def mutate(*operations: Object) -> Answer:
 
 def self_signed_certificate(*hosts: str, days: int = 1) -> tuple[bytes, bytes]:
     """A self-signed certificate that is its own CA, and its key, in PEM."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, hosts[0])])
-    now = datetime.now(UTC)
-    built = (
-        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
-        .not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(days=days))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    return built.public_bytes(serialization.Encoding.PEM), key.private_bytes(*form)
+    key, now = certs.new_key(), datetime.now(UTC)
+    validity = {"not_before": now - timedelta(hours=1), "not_after": now + timedelta(days=days)}
+    return certs.pem(certs.certificate(hosts[0], key, ca=True, sans=hosts, **validity)), certs.pem(key)
 
 
 class WebhookServer:

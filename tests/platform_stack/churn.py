@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 from collections.abc import Callable
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from tests.e2e.cluster import Cluster, Object, container, eventually, service, web_deployment
+from tests.support import certs
 
 _WAIT_SECONDS = 300
 
@@ -68,11 +64,9 @@ def custom_resources(cluster: Cluster, name: str) -> None:
 
 def client_certificate(cluster: Cluster, name: str) -> None:
     """A new user with a certificate for ten minutes, who logs in."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name.from_rfc4514_string(f"CN={name}")
-    request = x509.CertificateSigningRequestBuilder().subject_name(subject).sign(key, hashes.SHA256())
+    key = certs.new_key()
     spec = {
-        "request": base64.b64encode(request.public_bytes(serialization.Encoding.PEM)).decode(),
+        "request": certs.base64_pem(certs.signing_request(name, key)),
         "signerName": "kubernetes.io/kube-apiserver-client",
         "expirationSeconds": 600,
         "usages": ["client auth"],
@@ -86,13 +80,10 @@ def client_certificate(cluster: Cluster, name: str) -> None:
         seconds=_WAIT_SECONDS,
         what="a certificate",
     )
-    pem = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
     config = json.loads(cluster.kubectl("config", "view", "--raw", "-o", "json"))
     config["users"][0]["user"] = {
         "client-certificate-data": certificate,
-        "client-key-data": base64.b64encode(pem).decode(),
+        "client-key-data": certs.base64_pem(key),
     }
     kubeconfig = cluster.state.parent / "user.conf"
     kubeconfig.touch(mode=0o600)

@@ -1,20 +1,15 @@
 """Our own controllers, roles and user credentials with upstream's API server and controller manager."""
 
 import asyncio
-import base64
 import datetime
-import ipaddress
 import subprocess
 import sys
 
 import httpx
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 
 from control_plane.api import certificate_names
 from control_plane.api.node_storage import DRIVER
-from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.operations import users
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -22,6 +17,7 @@ from tests import releases
 from tests.e2e.cluster import kubectl_path
 from tests.parity.implementations import running_process
 from tests.ports import free_port
+from tests.support import certs
 from tests.upstream.loopback import loopback_cluster
 from tests.waiting import eventually
 
@@ -95,13 +91,10 @@ def test_node_services_have_their_permissions(cluster, group, resource):
     ],
 )
 def test_csrs_of_nodes_are_approved_and_signed(cluster, signer, subject, usage):
-    builder = x509.CertificateSigningRequestBuilder().subject_name(certificate_names.build_subject(*subject))
-    if signer == "kubelet-serving":
-        names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(_ADDRESS))])
-        builder = builder.add_extension(names, critical=False)
-    request = builder.sign(certificates.generate_key("ecdsa-p256"), hashes.SHA256())
+    sans = [_ADDRESS] if signer == "kubelet-serving" else []
+    request = certs.signing_request(certificate_names.build_subject(*subject), sans=sans)
     spec = {
-        "request": base64.b64encode(request.public_bytes(serialization.Encoding.PEM)).decode(),
+        "request": certs.base64_pem(request),
         "signerName": f"kubernetes.io/{signer}",
         "usages": ["digital signature", usage],
     }

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import http.client
-import ipaddress
 import json
 import os
 import select
@@ -24,12 +23,13 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control_plane.api import certificate_names
 from tests.ports import free_port
+from tests.support import certs
 
 _PEM = serialization.Encoding.PEM
 _START_SECONDS = 120
@@ -42,31 +42,15 @@ class Authority:
 
     def __init__(self, directory: Path, name: str = "kubernetes") -> None:
         self.folder = directory
-        self._key = ec.generate_private_key(ec.SECP256R1())
+        self._key = certs.new_key()
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self.cafile = directory / f"{name}-ca.crt"
-        certificate = (
-            self._certificate_builder(self._name, self._key.public_key())
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(self._key, hashes.SHA256())
-        )
-        self.cafile.write_bytes(certificate.public_bytes(_PEM))
+        self.cafile.write_bytes(certs.pem(certs.certificate(self._name, self._key, ca=True)))
 
-    def _certificate_builder(
-        self,
-        subject: x509.Name,
-        public_key: ec.EllipticCurvePublicKey,
-        lifetime: timedelta = timedelta(days=2),
-    ) -> x509.CertificateBuilder:
-        now = datetime.now(UTC)
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(public_key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - timedelta(minutes=5))
-            .not_valid_after(now + lifetime)
+    def sign(self, subject: x509.Name, public_key: Any, **options: Any) -> bytes:
+        """Returns a certificate in PEM. ``options`` are those of `certs.certificate`."""
+        return certs.pem(
+            certs.certificate(subject, self._key, issuer=self._name, public_key=public_key, **options)
         )
 
     def issue(
@@ -84,28 +68,25 @@ class Authority:
         stem = "".join(letter if letter.isalnum() else "_" for letter in cache_key)
         certificate_path, key_path = self.folder / f"{stem}.crt", self.folder / f"{stem}.key"
         if not certificate_path.exists():
-            key = ec.generate_private_key(ec.SECP256R1())
+            key = certs.new_key()
             parts = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in groups]
             parts += certificate_names.build_subject(name)
             lifetime = timedelta(minutes=-1) if expired else timedelta(days=2)
-            builder = self._certificate_builder(x509.Name(parts), key.public_key(), lifetime).add_extension(
-                x509.ExtendedKeyUsage([_USAGES[usage]]), critical=False
+            sans = ("localhost", "127.0.0.1", *addresses, *map(x509.DNSName, names))
+            certificate = self.sign(
+                x509.Name(parts),
+                key.public_key(),
+                not_after=datetime.now(UTC) + lifetime,
+                usages=[_USAGES[usage]],
+                sans=sans if usage == "server" else (),
             )
-            if usage == "server":
-                sans = [
-                    x509.DNSName("localhost"),
-                    *(x509.IPAddress(ipaddress.ip_address(item)) for item in ("127.0.0.1", *addresses)),
-                    *(x509.DNSName(item) for item in names),
-                ]
-                builder = builder.add_extension(x509.SubjectAlternativeName(sans), critical=False)
-            certificate = builder.sign(self._key, hashes.SHA256())
-            certificate_path.write_bytes(certificate.public_bytes(_PEM))
+            certificate_path.write_bytes(certificate)
             write_key(key_path, key)
         return str(certificate_path), str(key_path)
 
 
 def write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
-    path.write_bytes(key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+    path.write_bytes(certs.pem(key))
     path.chmod(0o600)
 
 
@@ -314,7 +295,7 @@ class Launcher:
         self.authority = Authority(directory)
         self.servers: list[RunningServer] = []
         self.program = [str(Path(sys.executable).with_name("kube-apiserver"))]
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = certs.new_key()
         write_key(directory / "sa.key", key)
         public = key.public_key().public_bytes(_PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
         (directory / "sa.pub").write_bytes(public)

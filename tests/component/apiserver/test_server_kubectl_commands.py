@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import subprocess
 from collections.abc import Callable
 from typing import Any
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from tests.component.apiserver.running_server import RunningServer, find_kubectl
+from tests.support import certs
 
 Run = Callable[..., str]
 
@@ -270,11 +266,8 @@ def test_kubectl_taints_cordons_and_drains_node_respecting_pdb(
 
 
 def test_approved_csr_cannot_be_denied(run: Run, namespace: str) -> None:
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "jane")])
-    request = x509.CertificateSigningRequestBuilder().subject_name(subject).sign(key, hashes.SHA256())
     spec = {
-        "request": base64.b64encode(request.public_bytes(serialization.Encoding.PEM)).decode(),
+        "request": certs.base64_pem(certs.signing_request("jane")),
         "signerName": "example.com/signer",
         "usages": ["client auth"],
     }

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.component.apiserver.running_server import Answer, RunningServer, pod
+from tests.support import certs
 
 CSRS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 LABELS = {"app": "web"}
@@ -30,9 +27,7 @@ def warning_headers(response: Answer) -> str:
 
 
 def make_csr(name: str) -> dict[str, Any]:
-    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name.from_rfc4514_string("CN=a"))
-    signed = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
-    request = base64.b64encode(signed.public_bytes(serialization.Encoding.PEM)).decode()
+    request = certs.base64_pem(certs.signing_request("a"))
     return {
         "apiVersion": "certificates.k8s.io/v1",
         "kind": "CertificateSigningRequest",

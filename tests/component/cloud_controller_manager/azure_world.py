@@ -7,10 +7,8 @@ unchanged. Invalid requests get an error and are recorded in ``problems``.
 from __future__ import annotations
 
 import copy
-import datetime
 import enum
 import functools
-import ipaddress
 import json
 import os
 import re
@@ -25,9 +23,8 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 import azure.mgmt.compute.models
 import azure.mgmt.network.models
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+
+from tests.support import certs
 
 LOCATION = "westeurope"
 GROUP = "/subscriptions/0000-1111/resourceGroups/testing"
@@ -457,26 +454,8 @@ class SimulatedAzure:
 
 def _write_self_signed_certificate(directory: Path) -> Path:
     """A key and a self-signed certificate for this server, in one file."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "azure")])
-    now = datetime.datetime.now(datetime.UTC)
-    address = x509.IPAddress(ipaddress.IPv4Address("127.0.0.1"))
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(minutes=5))
-        .not_valid_after(now + datetime.timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([address]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .sign(key, hashes.SHA256())
-    )
-    encoding = serialization.Encoding.PEM
-    private = key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    path = directory / "azure.pem"
-    path.write_bytes(private + certificate.public_bytes(encoding))
+    key, path = certs.new_key(), directory / "azure.pem"
+    path.write_bytes(certs.pem(key, certs.certificate("azure", key, ca=True, sans=["127.0.0.1"])))
     return path
 
 

@@ -14,8 +14,6 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from control_plane.api import certificate_names
 from control_plane.api.meta import Object, get_condition, is_condition_true, uid_of
@@ -50,6 +48,7 @@ from control_plane.controller_manager.service.cidrs import ServiceCidrController
 from control_plane.lib.clock import FakeClock
 from tests.component.controller_manager.manager import Cluster, Manager
 from tests.component.controller_manager.objects import job, pod_template, status_count, workload
+from tests.support import certs
 
 
 def image_of(pod: Object) -> str:
@@ -218,11 +217,7 @@ async def test_namespace_deletion_removes_content_and_waits_for_finalizers(clust
 
 
 def _encoded_csr(common: str, organization: str = "") -> str:
-    builder = x509.CertificateSigningRequestBuilder().subject_name(
-        certificate_names.build_subject(common, organization)
-    )
-    signed = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
-    return base64.b64encode(signed.public_bytes(serialization.Encoding.PEM)).decode()
+    return certs.base64_pem(certs.signing_request(certificate_names.build_subject(common, organization)))
 
 
 async def test_approved_csr_is_signed_with_requested_subject_and_lifetime(cluster: Cluster) -> None:

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from tests.component.kubelet.node_machine import NODE, Containerd, Node
@@ -78,21 +77,13 @@ def approve_and_sign_csr(node: Node, signer: str) -> x509.CertificateSigningRequ
     csr_object["status"] = {"conditions": [{"type": "Approved", "status": "True", "reason": "Test"}]}
     approved = admin.request("PUT", f"{path}/approval", csr_object).json
     request = x509.load_pem_x509_csr(base64.b64decode(csr_object["spec"]["request"]))
-    ca = node.server.authority
-    now = datetime.now(UTC)
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(request.subject)
-        .issuer_name(ca._name)
-        .public_key(request.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(minutes=5))
-        .not_valid_after(now + timedelta(hours=1))
-        .add_extension(x509.ExtendedKeyUsage([_USAGES[signer]]), critical=False)
+    pem = node.server.authority.sign(
+        request.subject,
+        request.public_key(),
+        not_after=datetime.now(UTC) + timedelta(hours=1),
+        usages=[_USAGES[signer]],
+        extensions=[(extension.value, extension.critical) for extension in request.extensions],
     )
-    for extension in request.extensions:
-        builder = builder.add_extension(extension.value, extension.critical)
-    pem = builder.sign(ca._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     approved["status"]["certificate"] = base64.b64encode(pem).decode()
     assert admin.request("PUT", f"{path}/status", approved).status == 200
     return request

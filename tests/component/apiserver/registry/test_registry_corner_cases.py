@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
 from prometheus_client import REGISTRY
 
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions
 from tests.component.apiserver.registry.registry_api import Api, admit, pod, run
+from tests.support import certs
 
 
 @pytest.mark.parametrize(
@@ -85,16 +81,12 @@ async def test_csr_duration_metrics_count_issued_certificate_once(api: Api, hour
             for kind in ("requested", "honored")
         ]
 
-    def sign_and_encode(builder: x509.CertificateBuilder | x509.CertificateSigningRequestBuilder) -> str:
-        return base64.b64encode(builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)).decode()
-
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
-    subject = x509.Name.from_rfc4514_string("CN=jane")
+    key, now = certs.new_key(), datetime.now(UTC)
     spec = {"signerName": "example.com/a", "usages": ["client auth"], "expirationSeconds": 3600}
-    spec["request"] = sign_and_encode(x509.CertificateSigningRequestBuilder(subject))
+    spec["request"] = certs.base64_pem(certs.signing_request("jane", key))
     await api.create("certificatesigningrequests", {"metadata": {"name": "r"}, "spec": spec}, "")
-    builder = x509.CertificateBuilder(subject, subject, key.public_key(), 1)
-    certificate = sign_and_encode(builder.not_valid_before(now).not_valid_after(now + timedelta(hours=hours)))
+    signed = certs.certificate("jane", key, not_before=now, not_after=now + timedelta(hours=hours))
+    certificate = certs.base64_pem(signed)
     before = counts()
     for dry_run in (True, False, False):
         issued = {"status": {"certificate": certificate}}

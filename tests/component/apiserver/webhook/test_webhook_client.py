@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import ipaddress
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -13,14 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from control_plane.apiserver.webhook import client, credentials, kubeconfig
 from control_plane.apiserver.webhook.error_messages import CallFailed
 from tests.component.apiserver.running_server import Authority, write_key
+from tests.support import certs
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter, int], Awaitable[None]]
 OK = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"a": "ok"}'
@@ -222,23 +218,12 @@ async def test_webhook_client_retries_503_with_retry_after_header(
 
 def self_signed_certificate(directory: Path, name: str, lifetime: timedelta) -> tuple[str, str]:
     """A self-signed certificate that is not a CA."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    now = datetime.now(UTC)
-    names = [x509.DNSName(name), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=2))
-        .not_valid_after(now + lifetime)
-        .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .sign(key, hashes.SHA256())
+    key, now = certs.new_key(), datetime.now(UTC)
+    certificate = certs.certificate(
+        name, key, not_before=now - timedelta(days=2), not_after=now + lifetime, sans=[name, "127.0.0.1"]
     )
     paths = directory / "self.crt", directory / "self.key"
-    paths[0].write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+    paths[0].write_bytes(certs.pem(certificate))
     write_key(paths[1], key)
     return str(paths[0]), str(paths[1])
 

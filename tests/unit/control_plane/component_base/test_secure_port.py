@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import ssl
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives import serialization
 from multidict import CIMultiDict
 
 from control_plane.api.errors import StatusError
@@ -23,6 +19,7 @@ from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import FlagSet, UsageError, Values
 from control_plane.component_base.front_proxy import FrontProxy
 from tests.ports import free_port
+from tests.support import certs
 
 
 def parse_flags(*arguments: str) -> Values:
@@ -70,19 +67,7 @@ class Peer:
     """The TLS connection of a client with a self-signed certificate."""
 
     def __init__(self, name: str) -> None:
-        key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        now = datetime.datetime.now(datetime.UTC)
-        self.certificate = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(subject)
-            .public_key(key.public_key())
-            .serial_number(1)
-            .not_valid_before(now)
-            .not_valid_after(now + datetime.timedelta(hours=1))
-            .sign(key, hashes.SHA256())
-        )
+        self.certificate = certs.certificate(name, certs.new_key())
 
     def getpeercert(self, _: bool) -> bytes:
         return self.certificate.public_bytes(serialization.Encoding.DER)

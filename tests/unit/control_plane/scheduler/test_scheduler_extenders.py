@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import json
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -12,14 +11,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from control_plane.lib.http import server as http
 from control_plane.scheduler.extenders import ExtenderConfig, ExtenderError, Extenders
 from control_plane.scheduler.pod_info import parse
+from tests.support import certs
 from tests.unit.control_plane.scheduler.cluster import Cluster, running_scheduler
 
 Answer = Callable[[str, Any], Any]
@@ -182,25 +178,9 @@ async def test_extender_filters_preemption_victims(cached: bool) -> None:
 
 def server_tls_context(directory: Path) -> tuple[ssl.SSLContext, bytes]:
     """A TLS context for a server named extender.local, and the CA data that verifies it."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "extender.local")])
-    now = datetime.datetime.now(datetime.UTC)
-    cert = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(1)
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("extender.local")]), critical=False)
-        .sign(key, hashes.SHA256())
-        .public_bytes(serialization.Encoding.PEM)
-    )
-    secret = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    (directory / "pair.pem").write_bytes(cert + secret)
+    key = certs.new_key()
+    cert = certs.pem(certs.certificate("extender.local", key, sans=["extender.local"]))
+    (directory / "pair.pem").write_bytes(cert + certs.pem(key))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(directory / "pair.pem")
     return context, cert

@@ -11,7 +11,6 @@ from typing import Any, cast
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
@@ -31,6 +30,7 @@ from control_plane.controller_manager.access.csr_rules import CLIENT, KUBELET_CL
 from control_plane.lib.tls import certificates
 from control_plane.lib.tls.chain_verification import CertificateAuthorities
 from control_plane.lib.tls.peer_certificate import PeerCertificate
+from tests.support import certs
 from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -65,10 +65,7 @@ ambiguous = pytest.mark.parametrize(
 
 
 def pem(name: x509.Name, *sans: x509.GeneralName) -> bytes:
-    builder = x509.CertificateSigningRequestBuilder().subject_name(name)
-    if sans:
-        builder = builder.add_extension(x509.SubjectAlternativeName(sans), critical=False)
-    return builder.sign(CA.key, hashes.SHA256()).public_bytes(Encoding.PEM)
+    return certs.pem(certs.signing_request(name, CA.key, sans=sans))
 
 
 def csr(request: bytes, signer: str = KUBELET_CLIENT, *usages: str) -> dict[str, Any]:
@@ -84,15 +81,8 @@ def csr(request: bytes, signer: str = KUBELET_CLIENT, *usages: str) -> dict[str,
 
 def issue_certificate(name: x509.Name) -> x509.Certificate:
     """A certificate as an earlier release signed it."""
-    builder = x509.CertificateBuilder(
-        CA.certificate.subject,
-        name,
-        CA.key.public_key(),
-        1,
-        NOW.replace(tzinfo=None),
-        datetime.datetime(2090, 1, 1),
-    )
-    return builder.sign(CA.key, hashes.SHA256())
+    validity = {"not_before": NOW, "not_after": datetime.datetime(2090, 1, 1)}
+    return certs.certificate(name, CA.key, issuer=CA.certificate.subject, **validity)
 
 
 async def sign_csr(directory: Path, request: dict[str, Any]) -> dict[str, Any]:

@@ -7,15 +7,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
-from cryptography.x509.oid import NameOID
 
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import certificates
+from tests.support import certs
 from tests.unit.control_plane.apiserver.registry.good_objects import strategy_of, valid_object
 from tests.unit.control_plane.apiserver.registry.pod_objects import error_strings
 
@@ -25,14 +21,9 @@ BUNDLES = "clustertrustbundles.certificates.k8s.io"
 
 
 def certificate(name: str, *, ca: bool = True) -> str:
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    builder = (
-        x509.CertificateBuilder().subject_name(subject).issuer_name(subject).public_key(key.public_key())
-    )
-    builder = builder.serial_number(1).not_valid_before(BEGIN).not_valid_after(END)
-    builder = builder.add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM).decode()
+    return certs.pem(
+        certs.certificate(name, certs.new_key(), not_before=BEGIN, not_after=END, ca=ca)
+    ).decode()
 
 
 ONE = certificate("one")

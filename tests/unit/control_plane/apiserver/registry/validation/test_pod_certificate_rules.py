@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from control_plane.api import meta
 from control_plane.apiserver.registry.validation import pod_certificates
+from tests.support import certs
 from tests.unit.control_plane.apiserver.registry.good_objects import strategy_of, valid_object
 from tests.unit.control_plane.apiserver.registry.pod_objects import error_strings
 
@@ -24,7 +24,7 @@ ASKED = x509.load_der_x509_csr(base64.b64decode(valid_object(PODS)["spec"]["stub
 
 
 def stub_pkcs10_request(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey, broken: bool = False) -> str:
-    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    csr = certs.signing_request(x509.Name([]), key)
     content = bytearray(csr.public_bytes(Encoding.DER))
     content[-1] ^= broken
     return base64.b64encode(content).decode()
@@ -60,20 +60,12 @@ def issued_status(
     """The status of a request whose certificate is valid for this many hours and ``age`` minutes old."""
     begin = NOW - timedelta(minutes=age)
     end = begin + timedelta(hours=hours)
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([]))
-        .issuer_name(x509.Name([]))
-        .public_key(key or ASKED.public_key())
-        .serial_number(1)
-        .not_valid_before(begin)
-        .not_valid_after(end)
-        .add_extension(x509.SubjectAlternativeName(list(map(x509.DNSName, names))), critical=True)
-    )
-    chain = builder.sign(AUTHORITY, hashes.SHA256()).public_bytes(Encoding.PEM).decode()
+    sans = x509.SubjectAlternativeName(list(map(x509.DNSName, names)))
+    options = {"not_before": begin, "not_after": end, "extensions": [(sans, True)]}
+    signed = certs.certificate(x509.Name([]), AUTHORITY, public_key=key or ASKED.public_key(), **options)
     status = {
         "conditions": [condition("Issued")],
-        "certificateChain": chain,
+        "certificateChain": certs.pem(signed).decode(),
         "notBefore": meta.format_time(begin),
         "notAfter": meta.format_time(end),
         "beginRefreshAt": meta.format_time(begin + (end - begin) / 2),

@@ -6,13 +6,11 @@ import base64
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from cryptography.x509.oid import NameOID
 
 from control_plane.apiserver.registry.warnings import others
+from tests.support import certs
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -23,10 +21,7 @@ def _pem(key: Key, form: PrivateFormat = PrivateFormat.PKCS8) -> bytes:
 
 
 def _certificate(key: Key) -> bytes:
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "a")])
-    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-    builder = builder.serial_number(1).not_valid_before(BEGIN).not_valid_after(BEGIN + timedelta(days=1))
-    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+    return certs.pem(certs.certificate("a", key, not_before=BEGIN, not_after=BEGIN + timedelta(days=1)))
 
 
 ONE, TWO = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
