@@ -16,6 +16,7 @@ from control_plane.apiserver.registry.interface import (
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import Entry, Store
 from control_plane.lib.clock import FakeClock
+from tests.support import builders
 
 GROUPS = {
     "csinodes": ("storage.k8s.io", "v1"),
@@ -155,11 +156,7 @@ async def allocated_ips(api: Api) -> list[str]:
 
 
 def pod(name: str, **spec: Any) -> Object:
-    labels = {"app": "a"}
-    return {
-        "metadata": {"name": name, "labels": labels},
-        "spec": {"containers": [{"name": "c", "image": "a:1"}], **spec},
-    }
+    return builders.pod(name, labels={"app": "a"}, **{"containers": [{"name": "c", "image": "a:1"}], **spec})
 
 
 async def run(api: Api, name: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
+from tests.support import builders
 from tests.unit.control_plane.controller_manager.world import World
 
 BOOKS = GroupVersionResource("library.example", "v1", "books", "Book")
@@ -28,8 +29,4 @@ class WorldWithAggregatedApi(World):
 
 
 def pod(name: str, node: str = "n1", phase: str = "Running", **meta: Any) -> Object:
-    return {
-        "metadata": {"name": name, "namespace": "ns", **meta},
-        "spec": {"nodeName": node},
-        "status": {"phase": phase},
-    }
+    return builders.pod(name, "ns", metadata=meta, nodeName=node, phase=phase)

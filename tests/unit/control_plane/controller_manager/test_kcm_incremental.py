@@ -13,18 +13,17 @@ from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.endpoint_slices import EndpointSliceController
 from control_plane.controller_manager.service.endpoints import EndpointsController
 from control_plane.controller_manager.workload import replicaset
+from tests.support import builders
 from tests.unit.control_plane.controller_manager.world import World
 
 CONTROLLERS = [(EndpointSliceController, ENDPOINT_SLICES), (EndpointsController, ENDPOINTS)]
 
 
 def pod(number, app="web", ready=True, subnet=0):
-    conditions = [{"type": "Ready", "status": str(ready)}]
-    return {
-        "metadata": {"name": f"p{number}", "namespace": "ns", "uid": f"p{number}", "labels": {"app": app}},
-        "spec": {"nodeName": f"n{number % 2}"},
-        "status": {"phase": "Running", "podIP": f"10.0.{subnet}.{number}", "conditions": conditions},
-    }
+    name, status = f"p{number}", {"phase": "Running", "podIP": f"10.0.{subnet}.{number}"}
+    return builders.pod(
+        name, "ns", name, labels={"app": app}, nodeName=f"n{number % 2}", ready=ready, status=status
+    )
 
 
 def node(number, zone="a"):

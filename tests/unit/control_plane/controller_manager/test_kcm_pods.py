@@ -12,6 +12,7 @@ from control_plane.controller_manager import pods
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.workload import scale_down_order
 from control_plane.lib.clock import FakeClock
+from tests.support import builders
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 
@@ -26,17 +27,10 @@ def pod(
     restarts: int = 0,
     cost: str = "",
 ) -> Object:
-    conditions = [{"type": "Ready", "status": "True" if ready else "False", "lastTransitionTime": ready}]
-    annotations = {scale_down_order.DELETION_COST: cost} if cost else {}
-    return {
-        "metadata": {"name": name, "creationTimestamp": created, "annotations": annotations},
-        "spec": {"nodeName": node},
-        "status": {
-            "phase": phase,
-            "conditions": conditions,
-            "containerStatuses": [{"restartCount": restarts}],
-        },
-    }
+    metadata = {"annotations": {scale_down_order.DELETION_COST: cost} if cost else {}}
+    status = {"phase": phase, "containerStatuses": [{"restartCount": restarts}]}
+    readiness = {"ready": bool(ready), "ready_changed": ready}
+    return builders.pod(name, created=created, metadata=metadata, nodeName=node, status=status, **readiness)
 
 
 @pytest.mark.parametrize(

@@ -13,16 +13,16 @@ from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_with_nominated_pods
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
+from tests.support import builders
 
 NO_VICTIMS = "No preemption victims found for incoming pod"
 NOT_HELPFUL = "Preemption is not helpful for scheduling"
 
 
 def pod(name: str, priority: int, cpu: str = "1", started: str = "", **extra: Any) -> PodInfo:
-    spec = {"priority": priority, "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}
-    spec |= extra.pop("spec", {})
-    meta = {"name": name, "uid": name, "namespace": "d", **extra}
-    return parse({"metadata": meta, "spec": spec, "status": {"startTime": started} if started else {}})
+    spec = {"priority": priority, **extra.pop("spec", {})}
+    status = {"startTime": started} if started else {}
+    return parse(builders.pod(name, "d", name, metadata=extra, requests={"cpu": cpu}, status=status, **spec))
 
 
 @pytest.fixture

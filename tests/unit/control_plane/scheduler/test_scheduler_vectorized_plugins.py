@@ -20,6 +20,7 @@ from control_plane.scheduler.plugins import FILTERS, SCORES
 from control_plane.scheduler.pod_info import PodInfo, parse, parse_spread_constraint, slim_pod
 from control_plane.scheduler.resource_scores import score_node_resources_fit
 from control_plane.scheduler.scores import run_scores
+from tests.support import builders
 from tests.unit.control_plane.scheduler.random_objects import (
     HOST,
     ZONE,
@@ -390,11 +391,8 @@ def test_mutual_pod_anti_affinity_gives_one_failure_reason() -> None:
 
 def test_sidecar_host_ports_conflict_but_init_container_ports_do_not() -> None:
     def host_port_pod(name: str, **container: Any) -> Object:
-        ports = [{"containerPort": 80, "hostPort": 8080}]
-        return {
-            "metadata": {"name": name, "uid": name},
-            "spec": {"initContainers": [{"name": "c", "ports": ports, **container}], "containers": []},
-        }
+        init = builders.container(ports=[{"containerPort": 80, "hostPort": 8080}], **container)
+        return builders.pod(name, uid=name, initContainers=[init], containers=[])
 
     table = NodeTable()
     table.set_node(make_node(random.Random(1), 1) | {"spec": {}})

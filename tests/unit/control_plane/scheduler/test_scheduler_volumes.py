@@ -12,6 +12,7 @@ from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from control_plane.scheduler.volumes import Volumes, plan_for_node
+from tests.support import builders
 from tests.unit.control_plane.scheduler.volume_objects import CLASS, ZONE, Object, claim, volume
 
 BETA_ZONE = "failure-domain.beta.kubernetes.io/zone"
@@ -19,11 +20,8 @@ REGION = "topology.kubernetes.io/region"
 
 
 def pod(*claims: str) -> PodInfo:
-    volumes = [
-        {"name": claim_name, "persistentVolumeClaim": {"claimName": claim_name}} for claim_name in claims
-    ]
-    spec = {"containers": [{"name": "c"}], "volumes": volumes}
-    return parse(slim_pod({"metadata": {"name": "p", "namespace": "ns", "uid": "p"}, "spec": spec}))
+    volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims]
+    return parse(slim_pod(builders.pod("p", "ns", "p", containers=[{"name": "c"}], volumes=volumes)))
 
 
 def cluster(claims: list[Object], volumes: list[Object], **extra: Any) -> View:

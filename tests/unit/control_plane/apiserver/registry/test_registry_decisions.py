@@ -18,17 +18,15 @@ from control_plane.apiserver.registry.services import cluster_ips, node_ports
 from control_plane.apiserver.registry.strategies.core import STRATEGIES as CORE
 from control_plane.apiserver.registry.strategies.pods import STRATEGIES as PODS
 from control_plane.apiserver.registry.strategies.workloads import STRATEGIES as WORKLOADS
+from tests.support import builders
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 POD, CONFIG_MAP, JOB = PODS["", "pods"], CORE["", "configmaps"], WORKLOADS["batch", "jobs"]
 
 
 def running_pod(**metadata: object) -> Object:
-    return {
-        "metadata": {"name": "p", "generation": 1, **metadata},
-        "spec": {"nodeName": "n", "terminationGracePeriodSeconds": 30},
-        "status": {"phase": "Running"},
-    }
+    spec = {"nodeName": "n", "terminationGracePeriodSeconds": 30}
+    return builders.pod(metadata={"generation": 1, **metadata}, phase="Running", **spec)
 
 
 def test_deleting_running_pod_uses_its_termination_grace_period() -> None:

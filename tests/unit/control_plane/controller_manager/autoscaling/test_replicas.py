@@ -9,6 +9,7 @@ import pytest
 
 from control_plane.controller_manager.autoscaling import replicas
 from control_plane.controller_manager.autoscaling.replicas import NoProposal, Sample, Settings
+from tests.support import builders
 
 _NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 _SETTINGS = Settings()
@@ -28,21 +29,11 @@ def _pod(
     request: str | None = "1",
 ) -> dict[str, Any]:
     """``started`` and ``changed`` (the last readiness change) are in seconds ago."""
-    condition = {
-        "type": "Ready",
-        "status": "True" if ready else "False",
-        "lastTransitionTime": _format_time(_NOW - timedelta(seconds=changed)),
-    }
     requests = {} if request is None else {"cpu": request}
-    return {
-        "metadata": {"name": name},
-        "spec": {"containers": [{"name": "main", "resources": {"requests": requests}}]},
-        "status": {
-            "phase": phase,
-            "startTime": _format_time(_NOW - timedelta(seconds=started)),
-            "conditions": [condition],
-        },
-    }
+    status = {"phase": phase, "startTime": _format_time(_NOW - timedelta(seconds=started))}
+    since = _format_time(_NOW - timedelta(seconds=changed))
+    containers = [builders.container("main", requests=requests)]
+    return builders.pod(name, containers=containers, ready=ready, ready_changed=since, status=status)
 
 
 def _samples(**values: int) -> dict[str, Sample]:

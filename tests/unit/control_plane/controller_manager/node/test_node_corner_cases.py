@@ -9,6 +9,7 @@ from control_plane.controller_manager.node import zone_eviction_rate
 from control_plane.controller_manager.node.ipam import NodeIpamController
 from control_plane.controller_manager.node.lifecycle import NodeLifecycleController
 from control_plane.controller_manager.node.taint_eviction import TaintEvictionController
+from tests.support import builders
 from tests.unit.control_plane.controller_manager.world import World
 
 DELETED = "2026-01-01T00:00:00Z"
@@ -21,11 +22,9 @@ def node(name, ready="True", spec=None, **metadata):
 
 
 def pod(name, tolerations=(), **metadata):
-    return {
-        "metadata": {"name": name, "namespace": "ns", **metadata},
-        "spec": {"nodeName": "n", "tolerations": list(tolerations)},
-        "status": {"conditions": [{"type": "Ready", "status": "True"}]},
-    }
+    return builders.pod(
+        name, "ns", metadata=metadata, nodeName="n", tolerations=list(tolerations), ready=True
+    )
 
 
 async def advance_clock(world, seconds):

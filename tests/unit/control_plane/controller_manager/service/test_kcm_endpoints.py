@@ -8,6 +8,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.controller_manager.service import mirroring, pod_endpoints
+from tests.support import builders
 
 
 def service(**spec: Any) -> Object:
@@ -21,22 +22,11 @@ def service(**spec: Any) -> Object:
 def pod(
     name: str = "p", ip: str = "10.0.0.1", *, ready: bool = True, deleting: bool = False, port: int = 8080
 ) -> Object:
-    meta: Object = {"name": name, "namespace": "ns", "uid": name}
-    if deleting:
-        meta["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return {
-        "metadata": meta,
-        "spec": {
-            "nodeName": "n1",
-            "containers": [{"ports": [{"name": "web", "containerPort": port, "protocol": "TCP"}]}],
-        },
-        "status": {
-            "phase": "Running",
-            "podIP": ip,
-            "podIPs": [{"ip": ip}, {"ip": "fd00::1"}],
-            "conditions": [{"type": "Ready", "status": "True" if ready else "False"}],
-        },
-    }
+    containers = [{"ports": [{"name": "web", "containerPort": port, "protocol": "TCP"}]}]
+    status = {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}, {"ip": "fd00::1"}]}
+    return builders.pod(
+        name, "ns", name, deleting=deleting, nodeName="n1", containers=containers, ready=ready, status=status
+    )
 
 
 def test_named_target_ports_are_looked_up_in_each_pod() -> None:

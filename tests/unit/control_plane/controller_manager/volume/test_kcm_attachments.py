@@ -17,16 +17,14 @@ from control_plane.api.resources import (
 )
 from control_plane.controller_manager.volume import attach_detach_rules, binder_updates
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
+from tests.support import builders
 from tests.unit.control_plane.controller_manager.world import World
 
 OUT_OF_SERVICE = {"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}
 
 
 def pod(name: str, node: str = "n", namespace: str = "ns", **status: Any) -> Object:
-    meta: Object = {"name": name, "namespace": namespace}
-    if "containerStatuses" in status:
-        meta["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return {"metadata": meta, "spec": {"nodeName": node}, "status": status}
+    return builders.pod(name, namespace, deleting="containerStatuses" in status, nodeName=node, status=status)
 
 
 def node(ready: bool, *taints: Object) -> Object:

@@ -15,6 +15,7 @@ from control_plane.controller_manager.workload import (
     statefulset_plan,
     statefulset_pvc_retention,
 )
+from tests.support import builders
 from tests.unit.control_plane.controller_manager.app_objects import daemon_set, node, revision, stateful_set
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -23,22 +24,12 @@ NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 def pod(
     name: str, revision: str = "old", *, ready: bool = True, phase: str = "Running", deleting: bool = False
 ) -> Object:
-    meta: Object = {
-        "name": name,
-        "uid": name,
-        "namespace": "ns",
+    metadata = {
         "labels": {controller_revisions.HASH_LABEL: revision},
-        "creationTimestamp": "2026-01-01T00:00:00Z",
+        "creationTimestamp": builders.TIMESTAMP,
     }
-    if deleting:
-        meta["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    since = "2026-01-01T00:00:00Z"
-    condition = {"type": "Ready", "status": "True" if ready else "False", "lastTransitionTime": since}
-    return {
-        "metadata": meta,
-        "spec": {"nodeName": name.split("-")[0]},
-        "status": {"phase": phase, "conditions": [condition]},
-    }
+    state = {"deleting": deleting, "phase": phase, "ready": ready, "ready_changed": builders.TIMESTAMP}
+    return builders.pod(name, "ns", name, metadata=metadata, nodeName=name.split("-")[0], **state)
 
 
 def names(pods: list[Object]) -> list[str]:

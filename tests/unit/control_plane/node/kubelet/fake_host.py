@@ -1,4 +1,4 @@
-"""A host and a container runtime for assembling a kubelet."""
+"""A host and pods for assembling a kubelet."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Any
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet import config, machine, options, startup
 from control_plane.node.kubelet.assembly import base
-from control_plane.node.kubelet.cri.client import RuntimeCallError, RuntimeClient
+from control_plane.node.kubelet.cri.client import RuntimeClient
+from tests.support import builders
 
 PLAIN = {
     "apiVersion": config.API_VERSION,
@@ -35,26 +36,5 @@ def make_host(directory: Path, **fields: object) -> base.Host:
     )
 
 
-class Runtime:
-    """A fake runtime that is empty and creates nothing."""
-
-    def __init__(self) -> None:
-        self.call_count = 0
-        self.fault: Exception | None = None
-
-    async def list_pod_sandboxes(self, _: object = None) -> list[object]:
-        self.call_count += 1
-        if self.fault is not None:
-            raise self.fault
-        return []
-
-    list_containers = list_pod_sandboxes
-
-    async def run_pod_sandbox(self, *_: object) -> str:
-        raise RuntimeCallError("RunPodSandbox", "UNAVAILABLE", "not today")
-
-
 def pod(name: str, priority: int, cpu: str) -> dict[str, Any]:
-    container = {"name": "c", "resources": {"requests": {"cpu": cpu}}}
-    metadata = {"name": name, "namespace": "d", "uid": name}
-    return {"metadata": metadata, "spec": {"priority": priority, "containers": [container]}}
+    return builders.pod(name, "d", name, priority=priority, requests={"cpu": cpu})

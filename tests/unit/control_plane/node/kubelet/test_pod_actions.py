@@ -10,6 +10,7 @@ import pytest
 from control_plane.node.kubelet import pod_actions
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
+from tests.support import builders
 
 NOTHING = pod_actions.ProbeResults({}, {})
 
@@ -20,14 +21,11 @@ def pod(
     policy: str = "Always",
     **meta: Any,
 ) -> dict[str, Any]:
-    return {
-        "metadata": {"name": "p", "namespace": "n", "uid": "u", **meta},
-        "spec": {
-            "restartPolicy": policy,
-            "containers": [{"name": name, "image": "i"} for name in containers],
-            "initContainers": [{"image": "i", **fields} for fields in init],
-        },
-    }
+    main = [{"name": name, "image": "i"} for name in containers]
+    inits = [{"image": "i", **fields} for fields in init]
+    return builders.pod(
+        "p", "n", "u", metadata=meta, restartPolicy=policy, containers=main, initContainers=inits
+    )
 
 
 def container(name: str, state: State = State.RUNNING, code: int = 0, sandbox: str = "s0") -> ContainerStatus:

@@ -20,11 +20,11 @@ from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.csi import layout, source
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import iscsi
+from tests.support import builders
 
 
 def pod(uid: str, requests: dict[str, str]) -> dict[str, Any]:
-    container = {"name": "c", "resources": {"requests": requests}}
-    return {"metadata": {"name": uid, "namespace": "d", "uid": uid}, "spec": {"containers": [container]}}
+    return builders.pod(uid, "d", uid, requests=requests)
 
 
 @pytest.mark.parametrize("content", [b"", b"\0" * 64, b'{"allocated": 1}'])

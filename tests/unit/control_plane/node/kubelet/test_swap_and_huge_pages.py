@@ -11,14 +11,14 @@ import pytest
 from control_plane.node.kubelet import huge_pages, machine, memory_qos, resource_conversion, swap
 from control_plane.node.kubelet.runtime import cgroups, cri_translation
 from control_plane.node.kubelet.server import stats
+from tests.support import builders
 
 GI = 1 << 30
 
 
 def pod(requests: str, limits: str = "", **spec: Any) -> dict[str, Any]:
-    resources = {"requests": {"memory": requests}, "limits": {"memory": limits} if limits else {}}
-    spec = {"containers": [{"name": "c", "resources": resources}], **spec}
-    return {"metadata": {"name": "p", "namespace": "ns"}, "spec": spec}
+    limited = {"memory": limits} if limits else {}
+    return builders.pod("p", "ns", requests={"memory": requests}, limits=limited, **spec)
 
 
 @pytest.mark.parametrize(

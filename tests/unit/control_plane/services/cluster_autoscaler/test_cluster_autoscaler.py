@@ -16,6 +16,7 @@ from control_plane.scheduler.volumes import Volumes
 from control_plane.services.cluster_autoscaler import decisions, status
 from control_plane.services.cluster_autoscaler.messages import Machine, Options, Pool, Request
 from control_plane.services.cluster_autoscaler.simulation import Cluster
+from tests.support import builders
 
 NOW = datetime.datetime(2026, 12, 20, 12, tzinfo=datetime.UTC)
 READY = [{"type": "Ready", "status": "True"}]
@@ -37,16 +38,13 @@ def node(name: str, cpu: str = "1", **metadata: Any) -> Object:
 
 def pod(name: str, cpu: str = "600m", on: str = "", owner: str = "ReplicaSet", **fields: Any) -> Object:
     references = [{"kind": owner, "name": "web", "uid": "u", "controller": True}] if owner else []
-    metadata = {"name": name, "namespace": "default", "uid": name, "ownerReferences": references}
-    return {
-        "metadata": metadata | fields.pop("metadata", {}),
-        "spec": {
-            "containers": [{"name": "main", "resources": {"requests": {"cpu": cpu}}}],
-            **({"nodeName": on} if on else {}),
-            **fields,
-        },
-        "status": {"phase": "Running"} if on else WAITING,
+    metadata = {"ownerReferences": references} | fields.pop("metadata", {})
+    spec = {
+        "containers": [builders.container("main", requests={"cpu": cpu})],
+        **({"nodeName": on} if on else {}),
     }
+    status = {"phase": "Running"} if on else WAITING
+    return builders.pod(name, "default", name, metadata=metadata, status=status, **spec | fields)
 
 
 def pool(*nodes: str, maximum: int = 3, **fields: Any) -> Pool:

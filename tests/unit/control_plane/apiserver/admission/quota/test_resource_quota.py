@@ -13,14 +13,13 @@ from control_plane.apiserver.admission import objects
 from control_plane.apiserver.admission.plugins import resource_quota
 from control_plane.apiserver.admission.quota import status, usage
 from control_plane.apiserver.storage.interface import Store
+from tests.support import builders
 from tests.unit.control_plane.apiserver.admission.chain_server import Server, admission_attributes
 
 
 def pod(name: str, cpu: str = "", **spec: Any) -> dict[str, Any]:
-    container: dict[str, Any] = {"name": "c"}
-    if cpu:
-        container["resources"] = {"requests": {"cpu": cpu}}
-    return {"metadata": {"name": name, "namespace": "shop"}, "spec": {"containers": [container], **spec}}
+    containers = [builders.container(requests={"cpu": cpu} if cpu else None)]
+    return builders.pod(name, "shop", **{"containers": containers, **spec})
 
 
 def quota(hard: dict[str, str], name: str = "q", **spec: Any) -> dict[str, Any]:

@@ -18,7 +18,8 @@ from control_plane.node.kubelet.assembly import loops, parts
 from control_plane.node.kubelet.assembly import node as assembly_node
 from control_plane.node.kubelet.node import facts
 from control_plane.node.kubelet.pods.worker import PodWorker
-from tests.unit.control_plane.node.kubelet.fake_host import Runtime, make_host, pod
+from tests.support.fake_runtime import FakeRuntime
+from tests.unit.control_plane.node.kubelet.fake_host import make_host, pod
 
 
 async def test_standalone_kubelet_runs_only_loops_that_need_no_api_server(tmp_path: Path) -> None:
@@ -54,7 +55,7 @@ async def test_reservation_exceeding_node_capacity_is_rejected(tmp_path: Path) -
 
 async def test_critical_pod_is_admitted_after_preempting_other_pods(tmp_path: Path) -> None:
     test_host = msgspec.structs.replace(
-        make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, Runtime())
+        make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, FakeRuntime())
     )
     async with asyncio.TaskGroup() as group:
         kubelet = parts.build_kubelet(test_host, None, group)
@@ -96,7 +97,7 @@ async def test_pod_admission_sees_newly_added_node_label(tmp_path: Path, labels:
 async def test_unresponsive_runtime_does_not_block_node_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Silent(Runtime):
+    class Silent(FakeRuntime):
         async def list_images(self) -> None:
             await asyncio.Event().wait()
 
@@ -112,7 +113,7 @@ async def test_errors_during_pod_termination_do_not_block_pod_worker(
 ) -> None:
     # The delay is in real time. Only `wake` may end it here.
     monkeypatch.setattr(PodWorker, "_next_retry_delay", lambda _: 3600)
-    runtime, failures = Runtime(), [ValueError("nor this")]
+    runtime, failures = FakeRuntime(), [ValueError("nor this")]
     test_host = msgspec.structs.replace(
         make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, runtime)
     )
@@ -126,11 +127,16 @@ async def test_errors_during_pod_termination_do_not_block_pod_worker(
         monkeypatch.setattr(kubelet.storage.volumes, "unmount_pod", unmount)
         kubelet.pods.manager.on_add(pod("p", 0, "1m"))
         [worker] = kubelet.base.workers
-        runtime.fault = ValueError("nobody expects this")
+        runtime.errors = dict.fromkeys(
+            ("list_pod_sandboxes", "list_containers"), ValueError("nobody expects this")
+        )
         kubelet.pods.manager.on_delete(worker.pod)
         for _ in range(1000):
             await asyncio.sleep(0)
-        call_count, runtime.fault = runtime.call_count, None
+        call_count, runtime.errors = (
+            runtime.calls["list_pod_sandboxes"] + runtime.calls["list_containers"],
+            {},
+        )
         worker.wake()
         for _ in range(100):
             await cast(FakeClock, test_host.clock).advance(0.1)
@@ -153,7 +159,7 @@ async def test_admission_error_rejects_only_the_affected_pod(
 
     monkeypatch.setattr(assembly_node.Node, place, fail)
     test_host = msgspec.structs.replace(
-        make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, Runtime())
+        make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, FakeRuntime())
     )
     async with asyncio.TaskGroup() as group:
         kubelet = parts.build_kubelet(test_host, None, group)

@@ -26,7 +26,7 @@ RESERVED = {"cpu": "500m", "memory": "1Mi"}
 HEAD = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}
 
 
-class Runtime:
+class RuntimeAndCache:
     """A fake runtime that also acts as the runtime cache."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Bench:
             files[f"node/node{node}/cpulist"] = ("0-3", "4-7")[node]
             files[f"node/node{node}/meminfo"] = f"Node {node} MemTotal: 4096 kB"
         write(root, files)
-        self.directory, self.runtime = directory, Runtime()
+        self.directory, self.runtime = directory, RuntimeAndCache()
         kubelet_options = options.Options(
             config=config.decode({**HEAD, **fields}, "c"), node_name="n", root_dir=str(directory)
         )

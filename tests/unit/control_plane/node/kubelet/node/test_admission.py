@@ -12,7 +12,8 @@ import pytest
 from control_plane.node.kubelet.assembly import parts
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.node import admission, preemption
-from tests.unit.control_plane.node.kubelet.fake_host import Runtime, make_host, pod
+from tests.support.fake_runtime import FakeRuntime
+from tests.unit.control_plane.node.kubelet.fake_host import make_host, pod
 
 ALLOCATABLE = {"cpu": "2", "memory": "1Gi", "ephemeral-storage": "1Gi", "pods": "10"}
 
@@ -29,7 +30,7 @@ async def kubelet(tmp_path: Path) -> parts.Parts:
         def create_task(self, coroutine: Any, **_: object) -> None:
             coroutine.close()
 
-    machine = msgspec.structs.replace(make_host(tmp_path), runtime=cast(Any, Runtime()))
+    machine = msgspec.structs.replace(make_host(tmp_path), runtime=cast(Any, FakeRuntime()))
     return parts.build_kubelet(machine, None, cast(asyncio.TaskGroup, IdleGroup()))
 
 

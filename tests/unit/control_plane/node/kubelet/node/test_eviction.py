@@ -21,16 +21,15 @@ from control_plane.node.kubelet import (
 )
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.local_storage import DiskUsage
+from tests.support import builders
+from tests.support.fake_runtime import FakeRuntime
 
 GIB = 2**30
 
 
 def pod(uid: str, memory: str = "", priority: int = 0) -> dict[str, Any]:
-    resources = {"requests": {"memory": memory}} if memory else {}
-    return {
-        "metadata": {"name": uid, "uid": uid},
-        "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}]},
-    }
+    containers = [builders.container(requests={"memory": memory} if memory else None)]
+    return builders.pod(uid, uid=uid, priority=priority, containers=containers)
 
 
 def test_eviction_thresholds_accept_quantities_and_percentages() -> None:
@@ -398,19 +397,13 @@ def test_soft_eviction_threshold_without_grace_period_is_hard():
 
 
 async def test_pod_disk_usage_counts_etc_hosts_config_maps_and_running_container(tmp_path):
-    class Runtime:
-        async def list_container_stats(self):
-            return [
-                cri.ContainerStats(
-                    attributes={
-                        "id": name,
-                        "metadata": {"name": "c"},
-                        "labels": {"io.kubernetes.pod.uid": "p"},
-                    },
-                    writable_layer={"used_bytes": {"value": size}},
-                )
-                for name, size in (("running", 1), ("exited", GIB))
-            ]
+    attributes = {"metadata": {"name": "c"}, "labels": {"io.kubernetes.pod.uid": "p"}}
+    stats = [
+        cri.ContainerStats(
+            attributes={"id": name, **attributes}, writable_layer={"used_bytes": {"value": size}}
+        )
+        for name, size in (("running", 1), ("exited", GIB))
+    ]
 
     measured = pod("p")
     measured["metadata"]["namespace"] = "n"
@@ -419,7 +412,7 @@ async def test_pod_disk_usage_counts_etc_hosts_config_maps_and_running_container
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / file).write_bytes(b"x" * 8192)
     storage = local_storage.LocalStorage(
-        Runtime(),
+        FakeRuntime(container_stats=stats),
         FakeClock(),
         log_root=str(tmp_path),
         pods=lambda: [measured],

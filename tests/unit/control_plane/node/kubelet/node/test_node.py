@@ -35,6 +35,8 @@ from control_plane.node.kubelet.node import (
 )
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.runtime import cgroups, dns
+from tests.support import builders
+from tests.support.fake_runtime import FakeRuntime
 from tests.unit.control_plane.node.kubelet.status_inputs import MACHINE, NOW, status_input
 
 
@@ -127,11 +129,9 @@ def test_heartbeat_alone_is_not_status_change() -> None:
 
 
 def pod(cpu: str = "", **spec: Any) -> dict[str, Any]:
-    resources = {"requests": {"cpu": cpu}} if cpu else {}
-    return {
-        "metadata": {"name": "p"},
-        "spec": {"containers": [{"name": "c", "resources": resources}], **spec},
-    }
+    return builders.pod(
+        **{"containers": [builders.container(requests={"cpu": cpu} if cpu else None)], **spec}
+    )
 
 
 NODE = {
@@ -448,11 +448,9 @@ async def test_systemd_watchdog_is_notified_only_while_healthy() -> None:
 async def test_image_directory_is_runtime_mountpoint_if_visible(
     tmp_path: Path, told: str, found: str
 ) -> None:
-    class Runtime:
-        async def image_fs_info(self) -> cri.ImageFsInfoResponse:
-            usage = cri.FilesystemUsage(fs_id=cri.FilesystemIdentifier(mountpoint=str(tmp_path / told)))
-            return cri.ImageFsInfoResponse(image_filesystems=[usage] if told else [])
+    usage = cri.FilesystemUsage(fs_id={"mountpoint": str(tmp_path / told)})
+    runtime: Any = FakeRuntime(image_filesystems=[usage] if told else [])
 
     for name in ("images", "root"):
         (tmp_path / name).mkdir()
-    assert await startup.image_directory(Runtime(), str(tmp_path / "root")) == str(tmp_path / found)  # type: ignore[arg-type]
+    assert await startup.image_directory(runtime, str(tmp_path / "root")) == str(tmp_path / found)

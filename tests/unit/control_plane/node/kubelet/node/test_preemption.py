@@ -7,16 +7,15 @@ from typing import Any
 import pytest
 
 from control_plane.node.kubelet.node import preemption
+from tests.support import builders
 
 CRITICAL = 2_000_000_000
 
 
 def pod(name: str, priority: int = 0, *, limited: bool = False, **requests: str) -> dict[str, Any]:
-    resources = {"requests": requests, **({"limits": requests} if limited else {})} if requests else {}
-    return {
-        "metadata": {"name": name, "namespace": "d", "uid": name},
-        "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}]},
-    }
+    amounts = requests or None
+    container = builders.container(requests=amounts, limits=amounts if limited else None)
+    return builders.pod(name, "d", name, priority=priority, containers=[container])
 
 
 BEST_EFFORT = pod("best-effort")

@@ -11,6 +11,7 @@ from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.probes import manager
 from control_plane.node.kubelet.runtime import probe_and_hook_actions
+from tests.support import builders
 
 
 class Actions:
@@ -32,10 +33,7 @@ def pod(**probes: dict[str, Any]) -> dict[str, Any]:
         f"{kind}Probe": {"exec": {"command": [kind]}, "periodSeconds": 5, **fields}
         for kind, fields in probes.items()
     }
-    return {
-        "metadata": {"name": "p", "namespace": "n", "uid": "u"},
-        "spec": {"containers": [{"name": "a", **fields}]},
-    }
+    return builders.pod("p", "n", "u", containers=[{"name": "a", **fields}])
 
 
 def running_pod_status(clock: FakeClock) -> PodRuntimeStatus:

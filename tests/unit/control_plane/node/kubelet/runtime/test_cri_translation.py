@@ -7,19 +7,15 @@ from typing import Any
 import pytest
 
 from control_plane.node.kubelet.runtime import config_errors, cri_translation, dns
+from tests.support import builders
 
 NODE = cri_translation.Node(name="n", memory_capacity=1 << 33, root_dir="/r", cluster_domain="cluster.local")
 MI = 1 << 20
 
 
 def pod(*containers: dict[str, Any], **spec: Any) -> dict[str, Any]:
-    container_specs = [
-        {"name": f"c{index}", "resources": resources} for index, resources in enumerate(containers)
-    ]
-    return {
-        "metadata": {"name": "p", "namespace": "ns", "uid": "u"},
-        "spec": {"containers": container_specs, **spec},
-    }
+    specs = [{"name": f"c{index}", "resources": resources} for index, resources in enumerate(containers)]
+    return builders.pod("p", "ns", "u", **{"containers": specs, **spec})
 
 
 def test_sandbox_config_has_total_pod_resources_and_overhead() -> None:

@@ -10,33 +10,21 @@ from control_plane.component_base import kubelet_configuration as config_form
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet import config, image_gc, machine
 from control_plane.node.kubelet.cri import state
-from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from tests.support.fake_runtime import FakeRuntime
 
 
-class Runtime:
-    def __init__(self) -> None:
-        self.images = [
-            cri.Image(id="pause", repo_tags=["registry/pause:1"], size=1),
-            cri.Image(id="stuck", repo_tags=["stuck:1"], size=10),
-            cri.Image(id="old", repo_tags=["old:1"], size=100),
-        ]
-        self.removed: list[str] = []
-
-    async def list_images(self) -> list[cri.Image]:
-        return self.images
-
-    async def sandbox_image(self) -> str:
-        return "registry/pause:1"
-
-    async def remove_image(self, image: str) -> None:
-        if image == "stuck":
-            raise RuntimeCallError("RemoveImage", "INTERNAL", "device busy")
-        self.removed.append(image)
+def runtime_with_images() -> FakeRuntime:
+    images = [
+        cri.Image(id="pause", repo_tags=["registry/pause:1"], size=1),
+        cri.Image(id="stuck", repo_tags=["stuck:1"], size=10),
+        cri.Image(id="old", repo_tags=["old:1"], size=100),
+    ]
+    return FakeRuntime(images=images, pause_image="registry/pause:1", undeletable_images=["stuck"])
 
 
 async def test_image_gc_keeps_sandbox_image_and_continues_after_failure() -> None:
-    runtime, clock = Runtime(), FakeClock()
+    runtime, clock = runtime_with_images(), FakeClock()
     remaining_sets: list[set[str]] = []
     collector = image_gc.GarbageCollector(
         runtime,  # type: ignore[arg-type]
@@ -50,12 +38,12 @@ async def test_image_gc_keeps_sandbox_image_and_continues_after_failure() -> Non
     await collector.free_space(0)
     await clock.advance(3600)
     assert await collector.free_space(1 << 40) == 100
-    assert runtime.removed == ["old"]
+    assert runtime.removed_images == ["old"]
     assert remaining_sets[-1] == {"pause", "stuck"}
 
 
 async def test_image_gc_removes_images_past_maximum_age_without_disk_pressure() -> None:
-    runtime, clock = Runtime(), FakeClock()
+    runtime, clock = runtime_with_images(), FakeClock()
     collector = image_gc.GarbageCollector(
         runtime,  # type: ignore[arg-type]
         SimpleNamespace(all=list),  # type: ignore[arg-type]
@@ -70,17 +58,17 @@ async def test_image_gc_removes_images_past_maximum_age_without_disk_pressure() 
     await collector.garbage_collect_images()
     await clock.advance(3000)
     await collector.garbage_collect_images()
-    assert not runtime.removed
+    assert not runtime.removed_images
     await clock.advance(700)
     await collector.garbage_collect_images()
-    assert runtime.removed == ["old"]
+    assert runtime.removed_images == ["old"]
 
 
 def collector_for_full_disk(monkeypatch, **settings):
     """Returns a collector for a full disk, its runtime, its clock and the Events that it records."""
     disk = machine.Disk(capacity=10 << 30, available=0, used=10 << 30, inodes=1, inodes_free=1)
     monkeypatch.setattr(machine, "disk", lambda _: disk)
-    runtime, clock, events = Runtime(), FakeClock(), []
+    runtime, clock, events = runtime_with_images(), FakeClock(), []
     collector = image_gc.GarbageCollector(
         runtime,
         SimpleNamespace(all=list),
@@ -98,7 +86,7 @@ async def test_image_gc_high_threshold_of_100_disables_gc(monkeypatch):
         monkeypatch, image_gc_high_threshold_percent=100, image_minimum_gc_age=0
     )
     await collector.garbage_collect_images()
-    assert (runtime.removed, events) == ([], [])
+    assert (runtime.removed_images, events) == ([], [])
 
 
 async def test_repeated_image_gc_failure_emits_event(monkeypatch):
@@ -116,7 +104,7 @@ async def test_image_gc_removes_oldest_never_used_image_first(monkeypatch):
         await clock.advance(3600)
         runtime.images = [cri.Image(id="newer", size=100), *runtime.images[-3:]]
     await collector.free_space(1)
-    assert runtime.removed == ["old"]
+    assert runtime.removed_images == ["old"]
 
 
 @pytest.mark.parametrize(
@@ -124,18 +112,15 @@ async def test_image_gc_removes_oldest_never_used_image_first(monkeypatch):
     ["docker.io/team/pause:1", "team/pause:1", "team/pause", "team/pause@sha256:1", "team/pause:2@sha256:1"],
 )
 async def test_image_gc_keeps_the_sandbox_image_however_it_is_named(monkeypatch, reference):
-    async def sandbox_image():
-        return reference
-
     collector, runtime, _, _ = collector_for_full_disk(monkeypatch, image_minimum_gc_age=0)
-    runtime.sandbox_image = sandbox_image
+    runtime.pause_image = reference
     tags = ["docker.io/team/pause:1", "docker.io/team/pause:latest"]
     runtime.images = [
         cri.Image(id="pause", repo_tags=tags, repo_digests=["docker.io/team/pause@sha256:1"]),
         cri.Image(id="other", repo_tags=["docker.io/myteam/pause:1"], repo_digests=["other@sha256:11"]),
     ]
     await collector.delete_unused_images()
-    assert runtime.removed == ["other"]
+    assert runtime.removed_images == ["other"]
 
 
 @pytest.mark.parametrize(
@@ -152,7 +137,7 @@ async def test_image_gc_keeps_pinned_images_and_those_of_exited_containers(monke
         cri.Image(id="unused"),
     ]
     await collector.delete_unused_images()
-    assert runtime.removed == ["unused"]
+    assert runtime.removed_images == ["unused"]
 
 
 @pytest.mark.parametrize(("capacity", "available"), [(100, 16), (0, 0)])
@@ -162,4 +147,4 @@ async def test_image_gc_removes_nothing_below_the_threshold_or_without_a_capacit
     collector, runtime, _, _ = collector_for_full_disk(monkeypatch, image_minimum_gc_age=0)
     monkeypatch.setattr(machine, "disk", lambda _: SimpleNamespace(capacity=capacity, available=available))
     await collector.garbage_collect_images()
-    assert runtime.removed == []
+    assert runtime.removed_images == []

@@ -17,7 +17,7 @@ from control_plane.node.kubelet.runtime import containers, cri_translation, mana
 NODE = cri_translation.Node(name="n", memory_capacity=1, root_dir="/r")
 
 
-class Runtime:
+class CallRecorder:
     """A fake runtime, cache and hook runner that records its calls in order."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ def runtime_manager(fake: Any, record: containers.Record = ignore) -> manager.Ru
 async def test_pre_stop_hooks_run_concurrently_and_sidecars_stop_sequentially(
     override: int | None, grace: int
 ) -> None:
-    fake = Runtime()
+    fake = CallRecorder()
     hook = {"lifecycle": {"preStop": {"exec": {"command": ["bye"]}}}}
     sidecars = [{"name": name, "restartPolicy": "Always", **hook} for name in ("first", "second")]
     pod = {
@@ -79,7 +79,7 @@ async def test_pre_stop_hooks_run_concurrently_and_sidecars_stop_sequentially(
 
 
 async def test_failed_hook_event_does_not_leak_hook_output() -> None:
-    class Refusing(Runtime):
+    class Refusing(CallRecorder):
         async def hook(self, *_: object) -> None:
             raise probe_and_hook_actions.ActionFailed("the password is 12345")
 
@@ -112,7 +112,7 @@ async def test_cancellation_waits_for_container_start_to_finish() -> None:
 
 
 async def test_container_log_directory_exists_before_cri_create(tmp_path) -> None:
-    class Starting(Runtime):
+    class Starting(CallRecorder):
         async def ensure(self, *_):
             return None
 

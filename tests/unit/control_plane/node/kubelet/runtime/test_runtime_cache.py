@@ -14,7 +14,7 @@ from control_plane.node.kubelet.cri.state import State
 from control_plane.node.kubelet.runtime.pleg import RuntimeCache
 
 
-class Runtime:
+class SlowRuntime:
     """Pods with one container of the same name. The next response to the call ``late`` is delayed."""
 
     def __init__(self):
@@ -54,7 +54,7 @@ class Runtime:
 
 @pytest.fixture
 def runtime():
-    return Runtime()
+    return SlowRuntime()
 
 
 @pytest.fixture

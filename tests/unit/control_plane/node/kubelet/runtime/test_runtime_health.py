@@ -4,29 +4,16 @@ from __future__ import annotations
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.client import RuntimeCallError
-from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime.health import RuntimeHealth
-
-
-class Runtime:
-    release = "1.7.0"
-
-    async def status(self) -> cri.StatusResponse:
-        conditions = [
-            cri.RuntimeCondition(type=name, status=True) for name in ("RuntimeReady", "NetworkReady")
-        ]
-        return cri.StatusResponse(status=cri.RuntimeStatus(conditions=conditions))
-
-    async def version(self) -> cri.VersionResponse:
-        return cri.VersionResponse(runtime_name="containerd", runtime_version=self.release)
+from tests.support.fake_runtime import FakeRuntime
 
 
 async def test_runtime_version_change_between_checks_is_detected() -> None:
-    runtime = Runtime()
+    runtime = FakeRuntime()
     health = RuntimeHealth(runtime, "containerd://1.7.0", FakeClock(), lambda: None)
     await health.check()
     assert not await health.check()
-    runtime.release = "2.4.3"
+    runtime.runtime_version = "2.4.3"
     assert await health.check()
     assert (health.runtime_version, health.problems) == ("containerd://2.4.3", [])
 
@@ -34,7 +21,7 @@ async def test_runtime_version_change_between_checks_is_detected() -> None:
 async def test_pod_cidrs_are_sent_once_assigned_and_until_the_runtime_accepts_them() -> None:
     updates: list[str] = []
 
-    class FailsOnce(Runtime):
+    class FailsOnce(FakeRuntime):
         async def update_pod_cidr(self, cidrs: str) -> None:
             updates.append(cidrs)
             if len(updates) == 1:
@@ -52,24 +39,17 @@ async def test_pod_cidrs_are_sent_once_assigned_and_until_the_runtime_accepts_th
 
 
 async def test_failed_runtime_status_calls_are_tolerated_for_30_seconds() -> None:
-    class Unavailable(Runtime):
-        down = False
 
-        async def status(self) -> cri.StatusResponse:
-            if self.down:
-                raise RuntimeCallError("Status", "UNAVAILABLE", "connection refused")
-            return await super().status()
-
-    runtime, clock = Unavailable(), FakeClock()
+    runtime, clock = FakeRuntime(), FakeClock()
     health = RuntimeHealth(runtime, "containerd://1.7.0", clock, lambda: None)
     assert await health.check()
-    runtime.down = True
+    runtime.errors["status"] = RuntimeCallError("Status", "UNAVAILABLE", "connection refused")
     await clock.advance(29)
     assert not await health.check()
     assert health.problems == []
     await clock.advance(1)
     assert health.problems == ["container runtime is down"]
     assert await health.check()
-    runtime.down = False
+    runtime.errors.clear()
     assert await health.check()
     assert health.problems == []

@@ -10,6 +10,7 @@ import pytest
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cri_translation, manager
+from tests.support.fake_runtime import FakeRuntime
 
 MIB = 1 << 20
 CONTAINER: Any = {"name": "c", "resources": {"limits": {"cpu": "2", "memory": "64Mi"}}}
@@ -19,35 +20,14 @@ NODE = cri_translation.Node(
 )
 
 
-class Runtime:
+def runtime_with_container(limit: int = 64 * MIB) -> FakeRuntime:
     """Its container uses 64 MiB, half of it page cache, under a limit of ``limit``."""
-
-    def __init__(self, limit: int = 64 * MIB, error: client.RuntimeCallError | None = None) -> None:
-        self.limit, self.error = limit, error
-        self.updates: list[cri.LinuxContainerResources] = []
-
-    async def list_container_stats(self) -> list[cri.ContainerStats]:
-        memory = {
-            "usage_bytes": 64 * MIB,
-            "working_set_bytes": 32 * MIB,
-            "available_bytes": self.limit - 32 * MIB,
-        }
-        return [
-            cri.ContainerStats(
-                attributes={"id": "id"}, memory={key: {"value": memory[key]} for key in memory}
-            )
-        ]
-
-    async def update_container_resources(self, _: str, resources: cri.LinuxContainerResources) -> None:
-        self.updates.append(resources)
-
-    async def update_pod_sandbox_resources(self, _: str, linux: cri.LinuxPodSandboxConfig) -> None:
-        self.updates.append(linux.resources)
-        if self.error is not None:
-            raise self.error
+    sizes = {"usage_bytes": 64 * MIB, "working_set_bytes": 32 * MIB, "available_bytes": limit - 32 * MIB}
+    memory = {key: {"value": size} for key, size in sizes.items()}
+    return FakeRuntime(container_stats=[cri.ContainerStats(attributes={"id": "id"}, memory=memory)])
 
 
-def manager_for(runtime: Runtime) -> manager.RuntimeManager:
+def manager_for(runtime: FakeRuntime) -> manager.RuntimeManager:
     def exclusive_cpus(_: object, __: str, resources: cri.LinuxContainerResources) -> None:
         resources.cpu_quota = -1
 
@@ -60,19 +40,24 @@ def manager_for(runtime: Runtime) -> manager.RuntimeManager:
 
 async def test_container_memory_limit_is_not_lowered_to_its_usage() -> None:
     with pytest.raises(manager.ResizeRejected, match='attempting to set container "c" memory limit'):
-        await manager_for(Runtime(limit=128 * MIB)).resize_container(POD, CONTAINER, "id")
+        await manager_for(runtime_with_container(limit=128 * MIB)).resize_container(POD, CONTAINER, "id")
 
 
 async def test_container_at_its_unchanged_memory_limit_is_resized_and_keeps_its_exclusive_cpus() -> None:
-    runtime = Runtime()
+    runtime = runtime_with_container()
     await manager_for(runtime).resize_container(POD, CONTAINER, "id")
-    assert [update.cpu_quota for update in runtime.updates] == [-1]
+    assert [update.cpu_quota for _, update in runtime.container_updates] == [-1]
+    assert runtime.sandbox_updates == []
 
 
 async def test_pod_sandbox_resize_tolerates_runtime_without_update_call() -> None:
-    runtime = Runtime(error=client.RuntimeCallError("UpdatePodSandboxResources", "UNIMPLEMENTED", "unknown"))
+    runtime, method = runtime_with_container(), "update_pod_sandbox_resources"
+    runtime.errors[method] = client.RuntimeCallError("UpdatePodSandboxResources", "UNIMPLEMENTED", "unknown")
     await manager_for(runtime).resize_sandbox(POD)
-    assert [update.memory_limit_in_bytes for update in runtime.updates] == [64 * MIB]
-    runtime.error = client.RuntimeCallError("UpdatePodSandboxResources", "INTERNAL", "the VM cannot shrink")
+    assert [update.memory_limit_in_bytes for _, update in runtime.sandbox_updates] == [64 * MIB]
+    assert runtime.container_updates == []
+    runtime.errors[method] = client.RuntimeCallError(
+        "UpdatePodSandboxResources", "INTERNAL", "the VM cannot shrink"
+    )
     with pytest.raises(client.RuntimeCallError):
         await manager_for(runtime).resize_sandbox(POD)

@@ -14,7 +14,8 @@ from control_plane.node.kubelet.assembly import parts
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.runtime import cni_cache, dns, manager
-from tests.unit.control_plane.node.kubelet.fake_host import Runtime, make_host, pod
+from tests.support.fake_runtime import FakeRuntime
+from tests.unit.control_plane.node.kubelet.fake_host import make_host, pod
 
 
 def runtime_manager(runtime: Any = None, status: state.PodRuntimeStatus | None = None) -> Any:
@@ -49,7 +50,7 @@ async def test_dead_sandbox_is_torn_down_despite_an_empty_cni_result(
 
 @pytest.mark.parametrize("static", [False, True])
 async def test_only_static_pod_waits_for_predecessor_with_same_name(tmp_path: Path, static: bool) -> None:
-    runtime: Any = Runtime()
+    runtime: Any = FakeRuntime()
     test_host: Any = msgspec.structs.replace(
         make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=runtime
     )
@@ -60,13 +61,14 @@ async def test_only_static_pod_waits_for_predecessor_with_same_name(tmp_path: Pa
     async with asyncio.TaskGroup() as group:
         kubelet = parts.build_kubelet(test_host, None, group)
         kubelet.pods.manager.on_add(old)
-        runtime.fault = RuntimeCallError("ListPodSandbox", "UNKNOWN", "the old pod cannot be stopped")
+        error = RuntimeCallError("ListPodSandbox", "UNKNOWN", "the old pod cannot be stopped")
+        runtime.errors = dict.fromkeys(("list_pod_sandboxes", "list_containers"), error)
         kubelet.pods.manager.on_delete(old)
         kubelet.pods.manager.on_add(new)
         await test_host.clock.advance(1)
         started = bool(kubelet.pods.status.get(new))
         worker = kubelet.base.workers.pod_by_name("d", "web")
-        runtime.fault = None
+        runtime.errors.clear()
         kubelet.base.workers.wake_all()
         await test_host.clock.advance(1)
         started_later = bool(kubelet.pods.status.get(new))

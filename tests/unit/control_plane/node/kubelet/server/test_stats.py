@@ -14,6 +14,7 @@ from control_plane.node.kubelet.cri import labels, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cgroups
 from control_plane.node.kubelet.server import stats
+from tests.support.fake_runtime import FakeRuntime
 
 POD: Any = {"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": {"containers": [{"name": "c"}]}}
 CGROUP = {
@@ -25,22 +26,19 @@ CGROUP = {
 }
 
 
-class Runtime:
+def runtime_with_restarted_container() -> FakeRuntime:
     """Has a running container and its exited predecessor."""
-
-    async def list_container_stats(self) -> list[cri.ContainerStats]:
-        pod = {labels.POD_UID: "u", labels.POD_NAME: "p", labels.POD_NAMESPACE: "n"}
-        return [
-            cri.ContainerStats(
-                attributes={"id": container_id, "metadata": {"name": "c"}, "labels": pod},
-                cpu={"usage_core_nano_seconds": {"value": 10**9}},
-                memory={"working_set_bytes": {"value": 100}, "available_bytes": {"value": 50}},
-            )
-            for container_id in ("old", "new")
-        ]
-
-    async def image_fs_info(self) -> cri.ImageFsInfoResponse:
-        return cri.ImageFsInfoResponse(image_filesystems=[{"used_bytes": {"value": 1234}}])
+    pod = {labels.POD_UID: "u", labels.POD_NAME: "p", labels.POD_NAMESPACE: "n"}
+    usage = [
+        cri.ContainerStats(
+            attributes={"id": container_id, "metadata": {"name": "c"}, "labels": pod},
+            cpu={"usage_core_nano_seconds": {"value": 10**9}},
+            memory={"working_set_bytes": {"value": 100}, "available_bytes": {"value": 50}},
+        )
+        for container_id in ("old", "new")
+    ]
+    filesystem = cri.FilesystemUsage(used_bytes={"value": 1234})
+    return FakeRuntime(container_stats=usage, image_filesystems=[filesystem])
 
 
 @pytest.fixture
@@ -55,7 +53,7 @@ def provider(tmp_path: Path) -> stats.StatsProvider:
         state.ContainerStatus(id=name, name="c", sandbox_id="s", state=phase, started_at=10**9)
         for name, phase in (("new", state.State.RUNNING), ("old", state.State.EXITED))
     )
-    runtime, clock, root = Runtime(), FakeClock(), str(tmp_path)
+    runtime, clock, root = runtime_with_restarted_container(), FakeClock(), str(tmp_path)
     storage = local_storage.LocalStorage(
         runtime, clock, log_root=root, pods=lambda: [POD], pod_dir=lambda _: root
     )

@@ -30,7 +30,7 @@ SECOND_REQUEST = b"GET /exec/other HTTP/1.1\r\nHost: runtime\r\n\r\n"
 POD = {"metadata": {"namespace": "ns", "name": "p", "uid": "u"}, "spec": {"containers": [{"name": "c"}]}}
 
 
-class Runtime:
+class StreamingServer:
     """A container runtime's streaming server, which records what it receives."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Runtime:
 class Kubelet:
     """The kubelet's listener, with one running container and an API server that allows everything."""
 
-    def __init__(self, runtime: Runtime, **tls_files: str) -> None:
+    def __init__(self, runtime: StreamingServer, **tls_files: str) -> None:
         self._port, clock = free_port(), FakeClock()
         self._writers: list[asyncio.StreamWriter] = []
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -87,15 +87,15 @@ class Kubelet:
 
 
 @pytest.fixture
-async def runtime() -> AsyncIterator[Runtime]:
-    runtime = Runtime()
+async def runtime() -> AsyncIterator[StreamingServer]:
+    runtime = StreamingServer()
     async with await asyncio.start_server(runtime.serve, "127.0.0.1", 0) as streaming_server:
         runtime.port = streaming_server.sockets[0].getsockname()[1]
         yield runtime
 
 
 @pytest.fixture
-async def kubelet(runtime: Runtime, tmp_path: Path) -> AsyncIterator[Kubelet]:
+async def kubelet(runtime: StreamingServer, tmp_path: Path) -> AsyncIterator[Kubelet]:
     pair = await keys.generate_self_signed("n", ("n",), ())
     (tmp_path / "crt").write_text(pair.document)
     (tmp_path / "key").write_text(pair.key)
@@ -116,7 +116,9 @@ async def assert_request_is_answered(reader: asyncio.StreamReader, writer: async
     assert (await asyncio.wait_for(reader.readuntil(b"\r\n\r\nok"), 60)).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_exec_starts_only_when_its_headers_are_complete(kubelet: Kubelet, runtime: Runtime) -> None:
+async def test_exec_starts_only_when_its_headers_are_complete(
+    kubelet: Kubelet, runtime: StreamingServer
+) -> None:
     reader, writer = await kubelet.send(EXEC[:-2])
     await assert_request_is_answered(*await kubelet.send(b""))
     assert runtime.commands == []
@@ -125,7 +127,9 @@ async def test_exec_starts_only_when_its_headers_are_complete(kubelet: Kubelet, 
     assert runtime.commands == [["sh", "-c"]]
 
 
-async def test_forwarded_stream_request_omits_caller_credentials(kubelet: Kubelet, runtime: Runtime) -> None:
+async def test_forwarded_stream_request_omits_caller_credentials(
+    kubelet: Kubelet, runtime: StreamingServer
+) -> None:
     await read_until_closed((await kubelet.send(EXEC + b"input"))[0])
     [head] = runtime.heads
     assert head.decode().splitlines() == [
@@ -140,7 +144,7 @@ async def test_forwarded_stream_request_omits_caller_credentials(kubelet: Kubele
 
 @pytest.mark.parametrize(("status", "forwarded"), [(101, SECOND_REQUEST), (404, b"")], ids=["101", "404"])
 async def test_stream_proxy_forwards_client_bytes_only_after_101_response(
-    kubelet: Kubelet, runtime: Runtime, status: int, forwarded: bytes
+    kubelet: Kubelet, runtime: StreamingServer, status: int, forwarded: bytes
 ) -> None:
     runtime.response = b"HTTP/1.1 %d X\r\nContent-Length: 4\r\n\r\nbody" % status
     reader, _ = await kubelet.send(EXEC + SECOND_REQUEST)
@@ -157,7 +161,7 @@ async def test_stream_proxy_forwards_client_bytes_only_after_101_response(
     ],
 )
 async def test_upgrade_request_with_smuggled_second_request_is_rejected(
-    kubelet: Kubelet, runtime: Runtime, header: bytes
+    kubelet: Kubelet, runtime: StreamingServer, header: bytes
 ) -> None:
     reader, _ = await kubelet.send(EXEC[:-2] + header + b"\r\n\r\n")
     assert (await read_until_closed(reader)).startswith(b"HTTP/1.1 400 ")
@@ -165,7 +169,7 @@ async def test_upgrade_request_with_smuggled_second_request_is_rejected(
 
 
 async def test_connection_without_complete_request_is_closed_on_timeout_but_a_stream_is_not(
-    kubelet: Kubelet, runtime: Runtime, monkeypatch: pytest.MonkeyPatch
+    kubelet: Kubelet, runtime: StreamingServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http, "SWEEP_INTERVAL", 0.01)
     stream_reader, stream_writer = await kubelet.send(EXEC)

@@ -11,6 +11,7 @@ import pytest
 from control_plane.node.kubelet.volumes import mounts, selinux
 from control_plane.node.kubelet.volumes.manager import MountedVolume
 from control_plane.node.kubelet.volumes.payload import VolumeError
+from tests.support import builders
 from tests.unit.control_plane.node.kubelet.selinux_root import FILES, LABEL, LEVEL, fake_selinux_root
 
 
@@ -53,10 +54,7 @@ def pod(pod_context: dict[str, Any] | None = None, *containers: dict[str, Any]) 
         {"name": str(number), "volumeMounts": [{"name": "v"}], "securityContext": {"seLinuxOptions": options}}
         for number, options in enumerate(containers or ({},))
     ]
-    return {
-        "metadata": {"name": "p", "uid": "u"},
-        "spec": {"securityContext": pod_context or {}, "containers": container_specs},
-    }
+    return builders.pod(uid="u", securityContext=pod_context or {}, containers=container_specs)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from control_plane.node.network.policy.policies import compile_policies
+from tests.support import builders
 
 
 def policy(name: str = "p", namespace: str = "shop", **spec: Any) -> dict[str, Any]:
@@ -14,11 +15,10 @@ def policy(name: str = "p", namespace: str = "shop", **spec: Any) -> dict[str, A
 def pod(
     namespace: str = "shop", labels: dict[str, str] | None = None, *containers: dict[str, Any], **spec: Any
 ) -> dict[str, Any]:
-    return {
-        "metadata": {"name": "x", "namespace": namespace, "labels": labels or {}},
-        "spec": {"containers": list(containers), **spec},
-        "status": {"phase": "Running", "podIP": "10.244.1.5"},
-    }
+    status = {"phase": "Running", "podIP": "10.244.1.5"}
+    return builders.pod(
+        "x", namespace, labels=labels or {}, containers=list(containers), status=status, **spec
+    )
 
 
 def compiled_rules(direction: str, **spec: Any) -> tuple[str, ...]:

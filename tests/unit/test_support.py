@@ -1,0 +1,21 @@
+"""The shared builders and fakes in ``tests/support``."""
+
+import inspect
+
+from control_plane.node.kubelet.cri.client import RuntimeClient
+from tests.support import builders, certs
+from tests.support.fake_runtime import FakeRuntime
+
+
+def test_builders_add_nothing_that_a_test_did_not_ask_for():
+    assert builders.pod("web") == {"metadata": {"name": "web"}, "spec": {}}
+    assert builders.container("app") == {"name": "app"}
+    assert list(certs.certificate("web", certs.new_key()).extensions) == []
+    assert list(certs.signing_request("web").extensions) == []
+
+
+def test_fake_runtime_has_the_signatures_of_the_real_client():
+    methods = inspect.getmembers(FakeRuntime, inspect.iscoroutinefunction)
+    assert methods
+    for name, method in methods:
+        assert inspect.signature(method) == inspect.signature(getattr(RuntimeClient, name)), name
