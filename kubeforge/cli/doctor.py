@@ -8,7 +8,7 @@ from rich import table, text
 
 from kubeforge import errors
 from kubeforge.cli import common, output
-from kubeforge.inventory import load, model
+from kubeforge.inventory import load, members, model
 from kubeforge.operations.migration import kinds, record, schedule
 from kubeforge.stages.preflight import checks, facts, stage
 from kubeforge.stages.provision import stage as provisioning
@@ -69,6 +69,7 @@ def _run_preflight_checks(
             lambda machine, text: None,
             identity.cluster_fingerprint(state),
             check_first=lambda found: kinds.require_no_changes(inventory, found, state),
+            recorded=members.read(state),
         )
 
     try:

@@ -9,7 +9,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common, output
-from kubeforge.inventory import model
+from kubeforge.inventory import members, model
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import kubernetes_rollback, waves
 from kubeforge.operations.upgrade import rollback as rollouts
@@ -38,7 +38,11 @@ def rollback(
         try:
             view.stage_started("preflight")
             facts_by_name = preflight.run(
-                connected_inventory, state.known_hosts, view.step, identity.cluster_fingerprint(state)
+                connected_inventory,
+                state.known_hosts,
+                view.step,
+                identity.cluster_fingerprint(state),
+                recorded=members.read(state),
             )
         finally:
             view.close()

@@ -21,7 +21,7 @@ ROLES = ("control_plane", "etcd", "workers")
 class Member(msgspec.Struct, frozen=True, kw_only=True):
     """A machine as of the last `up`. `own` marks a user's machine in a cloud cluster.
 
-    `local` marks the machine that was the admin host.
+    `local` marks the machine that was the admin host. `second` is its address in the second IP family.
     """
 
     name: str
@@ -35,6 +35,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     own: bool = False
     local: bool = False
     host_key_alias: str = ""
+    second: str = ""
 
 
 def from_machine(inventory: model.Inventory, machine: model.Machine) -> Member:
@@ -55,6 +56,7 @@ def from_machine(inventory: model.Inventory, machine: model.Machine) -> Member:
         own=hybrid.is_outside_cloud(machine),
         local=machine.is_admin_host,
         host_key_alias=connection.host_key_alias(machine),
+        second=machine.second,
     )
 
 
@@ -107,6 +109,15 @@ def record_members(state: states.ClusterState, inventory: model.Inventory) -> No
         state,
         read(state) | {machine.name: from_machine(inventory, machine) for machine in inventory.machines},
     )
+
+
+def forget_second_addresses(state: states.ClusterState, names: Collection[str]) -> None:
+    """Let machines that were recreated report their second address again."""
+    recorded = read(state)
+    if outdated := [member for member in recorded.values() if member.name in names and member.second]:
+        _write_members(
+            state, recorded | {item.name: msgspec.structs.replace(item, second="") for item in outdated}
+        )
 
 
 def remove_members(state: states.ClusterState, names: Collection[str]) -> None:

@@ -9,6 +9,7 @@ import datetime
 import getpass
 import hashlib
 import os
+import re
 import uuid
 
 import msgspec
@@ -39,12 +40,22 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     release: str
 
 
+def is_release_name(text: str) -> bool:
+    return bool(re.fullmatch(r"[0-9]{1,9}\.[0-9]{1,9}[\w.+-]{0,64}", text, re.ASCII))
+
+
+def parse_machine(text: str) -> Machine | None:
+    """Return the content of `machine.json`, or None if the text is missing or invalid."""
+    try:
+        machine = msgspec.json.decode(text, type=Machine)
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    return machine if not machine.release or is_release_name(machine.release) else None
+
+
 def parse_release(text: str) -> str:
     """Return the release in `machine.json`, or an empty string if the text is missing or invalid."""
-    try:
-        return msgspec.json.decode(text, type=Machine).release
-    except msgspec.DecodeError:
-        return ""
+    return machine.release if (machine := parse_machine(text)) else ""
 
 
 class Fingerprint(msgspec.Struct, frozen=True):

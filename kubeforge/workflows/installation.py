@@ -25,7 +25,7 @@ from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.converge import backups
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import immutable_settings, ownership
+from kubeforge.stages.preflight import immutable_settings, ownership, trust
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
@@ -54,7 +54,10 @@ def remove_members(context: Context, outcome: Outcome) -> Outcome:
     }
     removed_names = {member.name for member in outcome.departing}
     leaving_names = tuple(name for name in outcome.leaving if name not in removed_names)
-    return update_outcome(outcome, facts=outcome.facts | fresh_facts, leaving=leaving_names)
+    all_facts = trust.restrict_to_roles(
+        outcome.inventory, outcome.facts | fresh_facts, members.read(context.state)
+    )
+    return update_outcome(outcome, facts=all_facts, leaving=leaving_names)
 
 
 def _remove_from_cluster(
@@ -96,7 +99,10 @@ def run_converge(context: Context, outcome: Outcome) -> Outcome:
     """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
     _register_deleted_nodes(context, outcome)
     _publish_state(context, outcome)
-    if outcome.software.switch.changes_minor_version:
+    changed_names = [change.machine for phase in outcome.software.switch.phases for change in phase]
+    if outcome.software.switch.changes_minor_version and not trust.only_workers(
+        outcome.inventory, changed_names
+    ):
         converge.write_ansible_inventory(outcome.inventory, context.state, outcome.bundles)
         backup = kubernetes_version.save_backup(
             outcome.inventory, context.state, outcome.facts, context.reporter.step, context.now

@@ -17,7 +17,7 @@ from kubeforge.stages.bundle import python_dependencies, release, scheduler_plug
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, firewall
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import checks, kubelet_certificates, ownership
+from kubeforge.stages.preflight import checks, kubelet_certificates, ownership, trust
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
@@ -68,6 +68,7 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
     ]
     if new_names or recreated_names:
         ansible.drop_ssh_connections(context.state)
+    members.forget_second_addresses(context.state, [*new_names, *recreated_names])
     # Delete the Nodes of recreated machines, which would keep the old machine's identity.
     replaced_names = [name for name in recreated_names if name in old_identities]
     for warning in credentials.revoke(outcome.inventory, context.state, replaced_names, force=True):
@@ -89,6 +90,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     excluded_facts = preflight.cached_facts_outside_limit(
         outcome.inventory, context.state, context.scope.limit
     )
+    current_members = members.read(context.state)
     facts_by_name = preflight.run(
         outcome.inventory,
         context.state.known_hosts,
@@ -96,13 +98,14 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         fingerprint,
         excluded_facts,
         lambda found: migration_kinds.require_no_changes(outcome.inventory, found, context.state),
+        current_members,
     )
     for warning in checks.warnings(outcome.inventory, facts_by_name, fingerprint):
         context.reporter.note(f"warning: {warning}")
     cluster_id = next(
         (
             machine_facts.identity.cluster
-            for machine_facts in facts_by_name.values()
+            for machine_facts in trust.of_control_plane(outcome.inventory, facts_by_name).values()
             if machine_facts.identity
         ),
         None,
@@ -115,7 +118,6 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
             "warning: the API servers cannot verify the kubelet certificates of "
             f"{', '.join(blocking_machines)} yet, so verification stays off; run kubeforge up once more"
         )
-    current_members = members.read(context.state)
     if problems := removal_plan.removal_problems(outcome.inventory, current_members):
         raise errors.ConfigError(problems, hint="nothing was changed")
     new_machines = {
@@ -136,7 +138,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     early_removals, late_removals = removal_plan.split_before_and_after_converge(
         outcome.inventory, current_members
     )
-    inventory = checks.with_second_addresses(outcome.inventory, facts_by_name)
+    inventory = checks.with_second_addresses(outcome.inventory, facts_by_name, current_members)
     outcome = update_outcome(
         outcome,
         inventory=inventory,

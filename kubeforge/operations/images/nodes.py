@@ -15,7 +15,7 @@ import paramiko
 from kubeforge import errors
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, limits
 from kubeforge.stages.bundle import oci
 from kubeforge.state import local as states
 
@@ -23,6 +23,8 @@ CTR = "ctr --namespace k8s.io"
 PINNED_LABEL = "io.cri-containerd.pinned"
 TIMEOUT_SECONDS = 900.0
 """Seconds that a node may be silent while it unpacks images."""
+_TRANSFER_SECONDS = 12 * 3600.0
+_MAX_BLOB_BYTES = 1 << 38
 Result = TypeVar("Result")
 _SECTION_SEPARATOR = "--- kubeforge ---"
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
@@ -94,9 +96,13 @@ def read_containerd_contents(client: paramiko.SSHClient, machine: model.Machine)
 
     Raises: ssh.Unreachable.
     """
-    return parse(
-        b"".join(stream_script_output(client, machine, _LIST_CONTENTS_SCRIPT)).decode(errors="replace")
-    )
+    text = run_script_with_input(client, machine, _LIST_CONTENTS_SCRIPT, ())
+    try:
+        return parse(text)
+    except (ValueError, OverflowError) as error:
+        raise ssh.Unreachable(
+            machine.name, "its list of images is malformed", "check it with: kubeforge logs -u containerd"
+        ) from error
 
 
 def with_working_containerd(
@@ -170,7 +176,8 @@ def run_script_with_input(
             if not channel.exit_status_ready():  # a script that exited reports its own error
                 raise
 
-    return b"".join(_stream_root_script(client, machine, script, send)).decode(errors="replace")
+    output = _stream_root_script(client, machine, script, send, limits.MAX_OUTPUT_BYTES)
+    return b"".join(output).decode(errors="replace")
 
 
 def _stream_root_script(
@@ -178,10 +185,12 @@ def _stream_root_script(
     machine: model.Machine,
     script: str,
     send_input: Callable[[paramiko.Channel], None],
+    max_bytes: float = _MAX_BLOB_BYTES,
 ) -> Iterator[bytes]:
     command, password = connection.wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
     try:
         remote_command = framing.Command(client, command, TIMEOUT_SECONDS)
+        remote_command.limit(_TRANSFER_SECONDS, max_bytes)
         remote_command.send(password)
         send_input(remote_command.channel)
         while chunk := remote_command.stdout.read1(1 << 18):

@@ -17,7 +17,7 @@ from kubeforge.operations.membership import credentials, etcd, quorum_check, rem
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import drain, local_volume_cleanup
 from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import ownership
+from kubeforge.stages.preflight import kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity
@@ -163,7 +163,7 @@ def _reset_machines(
     Raises: errors.ConvergeError if a reachable machine cannot be reset, unless `force` is set.
     """
     fingerprint = identity.cluster_fingerprint(state)
-    machines, warnings = [], []
+    machines, warnings, recorded = [], [], members.read(state)
     for member in to_remove:
         machine = inventory.find_machine(member.name) or members.to_machine(member, inventory)
         try:
@@ -174,21 +174,36 @@ def _reset_machines(
                 f"kubeforge remove {member.name}"
             )
             continue
-        if ownership.belongs_to_cluster(machine_facts, fingerprint):
-            # The machine's own record of its roles is still valid after the cluster has dropped it.
-            groups = (
-                tuple(machine_facts.identity.role.split(", ")) if machine_facts.identity else member.groups
+        # The address of an unrecorded Node comes from its kubelet, and may be another machine's.
+        is_known = member.name in recorded or inventory.find_machine(member.name)
+        if not is_known and kubelet_certificates.node_name(machine_facts) != member.name:
+            warnings.append(
+                f"{member.name} was not reset, because the machine at {machine.ssh_host} has no kubelet "
+                "certificate for that Node"
             )
+        elif ownership.belongs_to_cluster(machine_facts, fingerprint):
+            # The machine's own record of its roles is still valid after the cluster has dropped it.
+            reported = machine_facts.identity.role.split(", ") if machine_facts.identity else []
+            groups = tuple(group for group in reported if group in model.GROUPS) or member.groups
             machines.append(msgspec.structs.replace(machine, groups=groups))
     if not machines:
         return warnings
     names = {machine.name for machine in machines}
     all_machines = (*(machine for machine in inventory.machines if machine.name not in names), *machines)
     full_inventory = msgspec.structs.replace(inventory, machines=all_machines)
-    converge.write_ansible_inventory(full_inventory, state, {})
     arguments = ("--limit", ",".join(sorted(names)), "--skip-tags", "save")
     try:
-        converge.play(full_inventory, state, progress, playbook=RESET, log_name="reset", arguments=arguments)
+        # The machines have named their roles themselves, so only this run may see them.
+        with converge.temporary_inventory(full_inventory, state) as file:
+            converge.play(
+                full_inventory,
+                state,
+                progress,
+                playbook=RESET,
+                log_name="reset",
+                arguments=arguments,
+                inventory_file=file,
+            )
     except errors.ConvergeError as error:
         if not force:
             raise

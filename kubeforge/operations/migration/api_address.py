@@ -141,7 +141,9 @@ class ApiAddress(interface.Kind):
 def _running_vip(inventory: model.Inventory, members: Mapping[str, facts.Facts], url: str) -> str:
     """Return the virtual IP in use. Earlier releases left keepalived's files on former load balancers."""
     configured = [fact.api.vip for fact in members.values() if fact.api.vip]
-    held = [vip for vip in configured if any(fact.host.interface_of(vip) for fact in members.values())]
+    held = [
+        fact.api.vip for fact in members.values() if fact.api.vip and fact.host.interface_of(fact.api.vip)
+    ]
     wanted, host = str(inventory.settings.api.vip or ""), url.removeprefix("https://").rpartition(":")[0]
     if url != inventory.api_url:
         return host.strip("[]") if host.strip("[]") in configured else next(iter([*held, *configured]), "")

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from kubeforge import errors
+from kubeforge.inventory import members as records
 from kubeforge.inventory import model
 from kubeforge.operations.migration import api_address, interface, network_plugin, pod_cidr, service_cidr
-from kubeforge.stages.preflight import facts, ownership
+from kubeforge.stages.preflight import facts, ownership, trust
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -44,11 +45,15 @@ def require_no_changes(
     fingerprint = identity.cluster_fingerprint(state)
     members = {
         name: machine_facts
-        for name, machine_facts in facts_by_name.items()
+        for name, machine_facts in trust.restrict_to_roles(
+            inventory, facts_by_name, records.read(state)
+        ).items()
         if ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
     if inventory.migration or not members or state.adoption_file.exists():
         return
+    if inventory.allows_pod_restarts:
+        members = pod_cidr.with_ranges_of_nodes(inventory, members, state)
     changes = [
         interface.Change(kind=kind.name, old=running, new=kind.wanted(inventory))
         for kind in KINDS.values()

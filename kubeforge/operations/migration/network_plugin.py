@@ -109,7 +109,7 @@ class NetworkPlugin(interface.Kind):
         listed = sources.read(inventory)
         yield from checks.problems(old, inventory, _read_cluster(old, inventory, state), listed)
         for name, member in sorted(members.items()) if new == network_plugins.BUILT_IN else ():
-            if member.network_plugin and member.nftables_error:
+            if member.nftables_error and inventory.find_machine(name) in inventory.cluster:
                 yield f"{name}: the built-in network needs nftables, which fails: {member.nftables_error}"
 
     def risks(

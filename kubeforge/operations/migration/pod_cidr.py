@@ -26,7 +26,7 @@ from kubeforge.operations.migration import pod_cidr_nodes as nodes
 from kubeforge.operations.migration import pod_cidr_ranges as ranges
 from kubeforge.operations.migration.node_by_node import call
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import facts, immutable_settings
 from kubeforge.state import local as states
 
 _WAIT_FOR_RANGE = """
@@ -137,6 +137,22 @@ class PodCidr(interface.Kind):
                 f"Replace {change.old[ranges.CIDR]} with {change.new[ranges.CIDR]} wherever you have "
                 "named it, such as in ipBlocks, add-ons, routers and firewalls."
             )
+
+
+def with_ranges_of_nodes(
+    inventory: model.Inventory, members: Mapping[str, facts.Facts], state: states.ClusterState
+) -> dict[str, facts.Facts]:
+    """Replace the ranges that machines report with those of their Nodes, if any has another size."""
+    if not any(immutable_settings.mask_size_warnings(inventory, members)):
+        return dict(members)
+    cidrs = {
+        node["metadata"]["name"]: tuple(node["spec"].get("podCIDRs") or ())
+        for node in call(state, lambda api: api.list(NODES)).items
+    }
+    return {
+        name: msgspec.structs.replace(found, pod_ranges=cidrs.get(name, ()) if found.pod_ranges else ())
+        for name, found in members.items()
+    }
 
 
 def _node_masks(members: Iterable[facts.Facts], version: int) -> list[str]:

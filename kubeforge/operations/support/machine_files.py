@@ -81,8 +81,13 @@ def _redact_file(path: str, content: str, value_filter: Filter) -> str:
     try:
         if path.endswith(".conf"):
             data = {name.strip(): value.strip() for name, _, value in (line.partition("=") for line in lines)}
+        elif path.endswith(".toml"):
+            data = tomllib.loads(content)
+        elif any(isinstance(event, yaml.AliasEvent) for event in yaml.parse(content)):
+            return "This file is left out, because it has YAML aliases.\n"
         else:
-            data = tomllib.loads(content) if path.endswith(".toml") else yaml.safe_load(content)
-    except (yaml.YAMLError, tomllib.TOMLDecodeError):
+            data = yaml.safe_load(content)
+        return yaml.safe_dump(value_filter.filter_data(data), sort_keys=False)
+    # PyYAML raises all of these for a scalar that does not fit its tag.
+    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError):
         return "This file is left out, because it cannot be parsed.\n"
-    return yaml.safe_dump(value_filter.filter_data(data), sort_keys=False)

@@ -35,6 +35,7 @@ from kubeforge.state.remote import machines
 File = tuple[str, str]
 _API_SECONDS = 60.0
 _MAX_RUN_LOGS = 20
+_MAX_CONFIGURATION_CHARACTERS = 1 << 20
 _PACKAGES = "etcd-server containerd containerd.io runc haproxy keepalived nftables systemd"
 _COMMANDS = {
     "system.txt": (
@@ -123,6 +124,11 @@ def collect_machine_files(
         with ssh.connect(host, state.known_hosts) as client:
             for name, command in commands.items():
                 if text := machines.as_root(client, host, f"exec 2>&1; {command}; true"):
+                    if name in filters and len(text) > _MAX_CONFIGURATION_CHARACTERS:
+                        files.append(
+                            (f"machines/{host.name}/{name}", "This is left out, because it is too large.\n")
+                        )
+                        continue
                     filtered_text = filters[name](text, value_filter) if name in filters else text
                     files.append((f"machines/{host.name}/{name}", filtered_text))
     except ssh.Unreachable as error:

@@ -102,16 +102,19 @@ def plan_rollback(
         for machine, programs in running.items()
         for name, version in installed.upstream_versions(programs).items()
     }
-    now = max(versions.values(), key=software.parse_version, default="")
+    # Workers decide the versions only if no other machine runs upstream's binaries.
+    control_plane = {machine.name for machine in inventory.control_plane}
+    deciding = {key: version for key, version in versions.items() if key[0] in control_plane} or versions
+    now = max(deciding.values(), key=software.parse_version, default="")
     older_versions = [
         program.version
-        for machine, name in versions
+        for machine, name in deciding
         for program in binaries[machine].kept.get(name, ())
         if software.parse_version(program.version) < software.parse_version(now)
     ]
     former_versions = [
         (binaries[machine].former[name].version, version)
-        for (machine, name), version in versions.items()
+        for (machine, name), version in deciding.items()
         if name in binaries[machine].former
     ]
     if not older_versions or (

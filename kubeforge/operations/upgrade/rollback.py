@@ -12,7 +12,7 @@ from kubeforge.operations.upgrade import api_usage, draining, rollout, upgrade
 from kubeforge.operations.upgrade.waves import Wave, plan_waves
 from kubeforge.stages.bundle import release
 from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import facts, trust
 from kubeforge.stages.software import version_skew
 from kubeforge.state import identity
 from kubeforge.state import local as states
@@ -39,7 +39,8 @@ def plan_rollback(
     previous_releases = {
         name: machine_facts.former for name, machine_facts in facts_by_machine.items() if machine_facts.former
     }
-    if not previous_releases:
+    # Workers are rolled back first, so they do not decide whether there is anything left to do.
+    if trust.only_workers(inventory, previous_releases):
         raise errors.StateError(
             "no machine has a previous release to roll back to",
             hint="the previous release is kept from an upgrade until the next change of release",

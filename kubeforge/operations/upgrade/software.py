@@ -15,6 +15,8 @@ from kubeforge.stages.software import downloads, stage, switching, version_skew
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
+_NAMED_CHANGES = 3
+
 
 class Changes(msgspec.Struct, frozen=True):
     """The changes that need a particular order, or the user's confirmation."""
@@ -50,7 +52,10 @@ def prepare_software_changes(
     if switch_plan.changes and release_upgrade:
         # An upgrade neither goes one machine at a time nor reverts a machine that fails.
         raise errors.ConfigError(
-            ["KubeForge cannot be upgraded in the same run that changes the upstream setting"],
+            [
+                "KubeForge cannot be upgraded in the same run that changes the upstream setting",
+                *(f"{name}: {text}" for name, text in switch_plan.changes[:_NAMED_CHANGES]),
+            ],
             hint="run kubeforge up with the previous value first",
         )
     api_minors = (*switch_plan.api_minors, *_own_api_minors(inventory, release_upgrade))

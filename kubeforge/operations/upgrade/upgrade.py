@@ -18,7 +18,7 @@ from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import facts, immutable_settings, ownership
+from kubeforge.stages.preflight import facts, immutable_settings, ownership, trust
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -60,7 +60,7 @@ def plan_upgrade(
     if (
         not changed_names
         or migrates_to_etcd
-        or not any(_runs_api_server(machine_facts) for machine_facts in facts_by_machine.values())
+        or not any(map(_runs_api_server, trust.of_control_plane(inventory, facts_by_machine).values()))
     ):
         return None
     waves = plan_waves(inventory.machines, changed_names, inventory.settings.upgrade.batch)
@@ -107,8 +107,10 @@ def run(
     installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
-    backup_path = save_backup(installed_inventory, state, reporter.step, now, upgrade)
-    reporter.note(f"Backup from before the upgrade: {backup_path}")
+    # Once only workers are left, a backup would not be from before the upgrade, but would replace one.
+    if {wave.kind for wave in upgrade.waves} != {"workers"}:
+        backup_path = save_backup(installed_inventory, state, reporter.step, now, upgrade)
+        reporter.note(f"Backup from before the upgrade: {backup_path}")
     has_new_rules = True
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.

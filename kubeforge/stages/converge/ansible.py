@@ -133,8 +133,9 @@ def run(
     arguments: Sequence[str] = (),
     log_name: str = "converge",
     secrets: Mapping[str, str] | None = None,
+    inventory_file: Path | None = None,
 ) -> PlaybookResult:
-    """Run `playbook` (a path such as `playbooks/site.yml`) on the generated inventory.
+    """Run `playbook` (a path such as `playbooks/site.yml`) on `inventory_file`, or the generated inventory.
 
     `secrets` are environment variables that it reads passwords from.
 
@@ -147,7 +148,7 @@ def run(
     command = [
         str(playbook_program),
         "-i",
-        str(state.ansible_dir / "inventory.yml"),
+        str(inventory_file or state.ansible_dir / "inventory.yml"),
         *arguments,
         str(resources.path(playbook)),
     ]

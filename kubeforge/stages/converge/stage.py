@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import contextlib
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +54,17 @@ def run(
     return play(inventory, state, progress, playbook=playbook, log_name=log_name)
 
 
+@contextlib.contextmanager
+def temporary_inventory(inventory: model.Inventory, state: states.ClusterState) -> Iterator[Path]:
+    """Yield an `inventory_file` for `play`, which no later run can take for the cluster's."""
+    with tempfile.TemporaryDirectory(prefix="kubeforge-inventory-") as directory:
+        path = Path(directory, "inventory.yml")
+        states.write_atomic(
+            path, variables.dump_yaml(variables.build_ansible_inventory(inventory, state, {}))
+        )
+        yield path
+
+
 def play(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -61,6 +74,7 @@ def play(
     log_name: str,
     arguments: Sequence[str] = (),
     observe: ansible.OnEvent | None = None,
+    inventory_file: Path | None = None,
 ) -> Result:
     """Run a playbook with the existing generated inventory and extra ansible-playbook `arguments`.
 
@@ -85,6 +99,7 @@ def play(
         arguments=arguments,
         log_name=log_name,
         secrets=connection.password_environment(inventory),
+        inventory_file=inventory_file,
     )
     if result.failures:
         raise error_from_playbook_result(result)

@@ -48,12 +48,13 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
             continue
         try:
             certificate = x509.load_pem_x509_certificate(base64.b64decode(text))
-        except ValueError:
+            expires, is_ca = certificate.not_valid_after_utc, certificate.issuer == certificate.subject
+        except (ValueError, TypeError, KeyError, x509.InvalidVersion):
             continue
         yield Expiry(
-            certificate.not_valid_after_utc,
+            expires,
             f"{path} on {machine}",
-            authority=certificate.issuer == certificate.subject,
+            authority=is_ca,
             renewed=path.startswith("/var/lib/kubelet/"),
         )
 

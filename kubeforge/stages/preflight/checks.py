@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from kubeforge.config import kubelets, network_plugins
-from kubeforge.inventory import model
+from kubeforge.inventory import members, model
 from kubeforge.stages.preflight import (
     cidr_overlaps,
     facts,
@@ -16,6 +16,7 @@ from kubeforge.stages.preflight import (
     pod_requirements,
     port_conflicts,
     runtime_paths,
+    second_addresses,
     sudo,
     supported_systems,
 )
@@ -97,19 +98,19 @@ def _errors_and_warnings(
         for name, machine_facts in facts_by_name.items()
         if not ownership.ownership_problem(machine_facts, fingerprint)
     }
-    members = {
+    member_names = {
         name
         for name, machine_facts in facts_by_name.items()
         if ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
     # A cluster that has a CA may be restored onto new machines, and keeps its CIDRs then too.
-    is_installed = is_adopted or bool(members or fingerprint.authorities)
+    is_installed = is_adopted or bool(member_names or fingerprint.authorities)
     errors, notes = cidr_overlaps.find(inventory, facts_by_name, is_installed=is_installed)
     notes += immutable_settings.mask_size_warnings(inventory, facts_by_name)
     for machine in inventory.machines:
         if (machine_facts := facts_by_name.get(machine.name)) is None:
             continue
-        is_member = machine.name in members
+        is_member = machine.name in member_names
         keeps_mtu = (is_member or is_adopted) and pod_requirements.runs_with_mtu(inventory, machine_facts)
         for text in pod_requirements.file_system_problems(inventory, machine, machine_facts):
             (notes if is_member else errors).append(f"{machine.name}: {text}")
@@ -221,14 +222,16 @@ def _needs_nftables(inventory: model.Inventory) -> bool:
 
 
 def with_second_addresses(
-    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    recorded: Mapping[str, members.Member] | None = None,
 ) -> model.Inventory:
     """Return the inventory with each machine's secondary address, if the cluster is dual-stack."""
     if inventory.settings.pod_cidr.second is None:
         return inventory
     machines = tuple(
         msgspec.structs.replace(
-            machine, second=machine.second or facts_by_name[machine.name].beside.get(machine.address, "")
+            machine, second=second_addresses.choose(machine, facts_by_name[machine.name], recorded or {})
         )
         for machine in inventory.machines
     )
@@ -325,13 +328,13 @@ def _disk_pressure_problems(
 
 def roles_of(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
     """Return a machine's roles, including stacked ones."""
-    members = {
+    machines_by_role = {
         "control_plane": inventory.control_plane,
         "etcd": inventory.etcd,
         "workers": inventory.workers,
         "load_balancer": inventory.load_balancer,
     }
-    return tuple(role for role, machines in members.items() if machine in machines) or ("workers",)
+    return tuple(role for role, machines in machines_by_role.items() if machine in machines) or ("workers",)
 
 
 def listening_ports(inventory: model.Inventory, machine: model.Machine) -> dict[int, str]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ipaddress
+import re
 import shlex
 from collections.abc import Iterable
 
@@ -231,7 +233,7 @@ def clock_offset(reported_time: float, asked: float, answered: float) -> float:
 
 
 def parse(text: str) -> Facts:
-    """Parse the script's output, ignoring unknown lines."""
+    """Parse the script's output, ignoring unknown lines and malformed values."""
     values: dict[str, str] = {}
     listeners: list[Listener] = []
     files: dict[str, list[FoundFile]] = {"foreign": [], "settings": []}
@@ -244,7 +246,7 @@ def parse(text: str) -> Facts:
         if key == "port":
             local_address, unit, process = (*value.split(" ", 2), "-", "-")[:3]
             host, _, port = local_address.rpartition(":")
-            if port.isdigit():
+            if re.fullmatch(r"[0-9]{1,5}", port):
                 # ss prints 127.0.0.53%lo:53, [::1]:53 and [::ffff:127.0.0.1]:53.
                 address = host.partition("%")[0].strip("[]").removeprefix("::ffff:")
                 listeners.append(Listener(int(port), "" if unit == "-" else unit, process, address))
@@ -255,15 +257,12 @@ def parse(text: str) -> Facts:
         elif key == "missing_program":
             missing_programs.append(value)
         elif key == "mount":
-            mounts[software] = int(float(path or 0))
+            mounts[software] = _parse_number(path)
         else:
             values[key] = value.strip()
 
     def parse_int(key: str) -> int:
-        try:
-            return int(float(values.get(key, "")))
-        except ValueError:
-            return 0
+        return _parse_number(values.get(key, ""))
 
     return Facts(
         uid=parse_int("uid") if values.get("uid") else -1,
@@ -286,7 +285,7 @@ def parse(text: str) -> Facts:
         listeners=tuple(dict.fromkeys(listeners)),
         memory_free=parse_int("memory_free"),
         identity=_parse_identity(values.get("identity", "")),
-        former=values.get("former", ""),
+        former=former if identity.is_release_name(former := values.get("former", "")) else "",
         authorities=frozenset(values.get("authorities", "").split()),
         foreign=tuple(files["foreign"]),
         settings=tuple(files["settings"]),
@@ -306,9 +305,24 @@ def parse(text: str) -> Facts:
         has_sqlite_data=values.get("sqlite") == "yes",
         versions=end_of_life.parse(text.splitlines()),
         programs=installed.parse(text.splitlines()),
-        pod_ranges=tuple(values.get("pod_ranges", "").split()),
+        pod_ranges=tuple(filter(_is_network, values.get("pod_ranges", "").split())),
         flags=dict(word.split("=", 1) for word in values.get("flags", "").split() if "=" in word),
     )
+
+
+def _parse_number(text: str) -> int:
+    """Return 0 for anything but a plausible number. awk prints large ones with an exponent."""
+    try:
+        return int(number) if 0 <= (number := float(text)) < 2**62 else 0
+    except ValueError:
+        return 0
+
+
+def _is_network(text: str) -> bool:
+    try:
+        return str(ipaddress.ip_network(text)) == text and "%" not in text
+    except ValueError:
+        return False
 
 
 def _other_family_addresses(words: list[str]) -> dict[str, str]:
@@ -317,21 +331,19 @@ def _other_family_addresses(words: list[str]) -> dict[str, str]:
     Host addresses (/32 and /128, from DHCP or a VIP) rank last, and dynamic addresses rank after static ones.
     """
     entries = [word.split(",") for word in words if word.count(",") == 2]
-    result = {}
-    for interface, primary_address, _ in entries:
-        candidates = sorted(
-            (address.endswith(("/128", "/32")), is_dynamic == "1", address)
-            for other_interface, address, is_dynamic in entries
-            if other_interface == interface and (":" in address) != (":" in primary_address)
-        )
-        if candidates:
-            result[primary_address.partition("/")[0]] = candidates[0][2].partition("/")[0]
-    return result
+    ranked = [
+        (address.endswith(("/128", "/32")), is_dynamic == "1", address, interface)
+        for interface, address, is_dynamic in entries
+        if _is_network(f"{address.partition('/')[0]}/{128 if ':' in address else 32}")
+    ]
+    best = {(interface, ":" in address): address for _, _, address, interface in sorted(ranked, reverse=True)}
+    return {
+        address.partition("/")[0]: other.partition("/")[0]
+        for _, _, address, interface in ranked
+        if (other := best.get((interface, ":" not in address)))
+    }
 
 
 def _parse_identity(text: str) -> identity.Machine | None:
     """Parse the identity file. If it is damaged, the CA's checksum still identifies the cluster."""
-    try:
-        return msgspec.json.decode(text, type=identity.Machine) if text else None
-    except msgspec.DecodeError:
-        return None
+    return identity.parse_machine(text)

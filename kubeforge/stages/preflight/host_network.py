@@ -22,6 +22,7 @@ awk '$1 == "nameserver" {{print "name_server=" $2}}' /etc/resolv.conf 2>/dev/nul
 awk '$1 == "nameserver" {{print "name_server=" $2}}' /run/systemd/resolve/resolv.conf 2>/dev/null
 sed -nE 's/^ *--mtu=([0-9]+).*/pod_mtu=\1/p' /etc/systemd/system/kube-network.service 2>/dev/null
 """
+_MAX_MTU_DIGITS = 10
 _ROUTE_TYPES = ("unicast", "blackhole", "unreachable", "prohibit")
 _POD_INTERFACE_PREFIXES = (
     *("kubeforge", "cni0", "kube-ipvs", "kube-bridge", "kube-dummy-if", "nodelocaldns"),
@@ -67,7 +68,7 @@ def parse(lines: Iterable[str]) -> HostNetwork:
     for line in lines:
         key, _, value = line.partition("=")
         match key, value.split():
-            case "link", [name, mtu] if mtu.isdecimal():
+            case "link", [name, mtu] if _is_mtu(mtu):
                 mtus[name] = int(mtu)
             case "link_address", [name, address]:
                 addresses.append((name, address))
@@ -75,7 +76,7 @@ def parse(lines: Iterable[str]) -> HostNetwork:
                 routes.append(_parse_route(words))
             case "name_server", [address]:
                 name_servers.append(address.partition("%")[0])
-            case "pod_mtu", [mtu] if mtu.isdecimal():
+            case "pod_mtu", [mtu] if _is_mtu(mtu):
                 pod_mtu = int(mtu)
     return HostNetwork(
         mtus=mtus,
@@ -84,6 +85,10 @@ def parse(lines: Iterable[str]) -> HostNetwork:
         name_servers=tuple(dict.fromkeys(name_servers)),
         pod_mtu=pod_mtu,
     )
+
+
+def _is_mtu(text: str) -> bool:
+    return text.isdecimal() and len(text) <= _MAX_MTU_DIGITS
 
 
 def _parse_route(words: list[str]) -> Route:

@@ -43,7 +43,7 @@ def is_revoked(fact: facts.Facts, revocation: Revocation | None) -> bool:
         return False
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(fact.kubelet_client))
-    except ValueError:
+    except (ValueError, x509.InvalidVersion):
         return False
     return revocations.was_revoked(certificate, revocation)
 
@@ -84,6 +84,16 @@ def are_signed_by(fact: facts.Facts, ca: x509.Certificate, now: datetime.datetim
     return all(_load_if_valid(text, (ca,), now) for text in pems)
 
 
+def node_name(fact: facts.Facts) -> str:
+    """Return the Node that the kubelet's client certificate is for, or an empty string."""
+    try:
+        subject = x509.load_der_x509_certificate(base64.b64decode(fact.kubelet_client)).subject
+    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+        return ""
+    names = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return str(names[0].value).removeprefix("system:node:") if names else ""
+
+
 def _load_ca_certificates(state: states.ClusterState) -> CaCertificates:
     """Return the cluster's CA certificates. There are two during a rotation."""
     path = state.pki_dir / "ca.crt"
@@ -94,7 +104,7 @@ def _load_if_valid(text: str, cas: CaCertificates, now: datetime.datetime) -> x5
     """Return the certificate if one of the CAs signed it and it has not expired."""
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(text))
-    except ValueError:
+    except (ValueError, x509.InvalidVersion):
         return None
     if not any(certificates.is_issued_by(certificate, ca) for ca in cas):
         return None

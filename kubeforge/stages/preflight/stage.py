@@ -12,9 +12,18 @@ import msgspec
 import paramiko
 
 from kubeforge import errors
-from kubeforge.inventory import connection, example_addresses, model
+from kubeforge.inventory import connection, example_addresses, members, model
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.preflight import checks, facts, runtime_paths, sudo
+from kubeforge.stages.preflight import (
+    checks,
+    facts,
+    immutable_settings,
+    ownership,
+    runtime_paths,
+    second_addresses,
+    sudo,
+    trust,
+)
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -28,28 +37,38 @@ def run(
     fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT,
     excluded: Mapping[str, facts.Facts | None] | None = None,
     check_first: Callable[[Mapping[str, facts.Facts]], None] = lambda facts_by_name: None,
+    recorded: Mapping[str, members.Member] | None = None,
 ) -> dict[str, facts.Facts]:
     """Check all machines and return their facts by name. `fingerprint` identifies this cluster's machines.
 
     Machines in `excluded` will not be changed, so they are not checked. Their given facts stand in if they
-    are unreachable. `check_first` gets the other machines' facts if all of them have answered.
+    are unreachable. `check_first` gets the facts if there are some for each machine. `recorded` are the
+    cluster's members as of the last run.
 
     Raises: errors.MachineError with one line for each error.
     """
     example_addresses.reject_example_addresses(inventory)
     excluded = excluded or {}
     facts_by_name, unreachable_errors = gather_all_facts(inventory, known_hosts, progress)
-    checked_facts = {
-        name: machine_facts for name, machine_facts in facts_by_name.items() if name not in excluded
-    }
     facts_by_name = {
         name: machine_facts for name, machine_facts in excluded.items() if machine_facts
     } | facts_by_name
+    facts_by_name = trust.restrict_to_roles(inventory, facts_by_name, recorded or {})
+    checked_facts = {
+        name: machine_facts for name, machine_facts in facts_by_name.items() if name not in excluded
+    }
     unreachable_errors = [error for error in unreachable_errors if error.machine not in facts_by_name]
     if not unreachable_errors:
-        check_first(checked_facts)
+        check_first(facts_by_name)
     problems = [str(error) for error in sorted(unreachable_errors, key=lambda error: error.machine)]
     problems += checks.problems(inventory, checked_facts, fingerprint)
+    problems += second_addresses.find_problems(inventory, facts_by_name, recorded or {})
+    # Only the control plane knows the cluster's settings, also in a run that does not change it.
+    for name, machine_facts in trust.of_control_plane(inventory, facts_by_name).items():
+        if name in excluded and ownership.belongs_to_cluster(machine_facts, fingerprint):
+            problems += [
+                f"{name}: {text}" for text in immutable_settings.find_problems(inventory, machine_facts)
+            ]
     if problems:
         hint = (
             unreachable_errors[0].hint

@@ -23,8 +23,10 @@ for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
 done
 true
 """
-_PACKAGE_PATH_PATTERN = re.compile(rf"{packages.ROOT}/[a-z_-]+-([0-9.]+)-[0-9a-f]+/")
-_VERSION_LINE_PATTERN = re.compile(r"version-(etcd|containerd)=v?([0-9]+\.[0-9]+\.[0-9]+)")
+_PACKAGE_PATH_PATTERN = re.compile(
+    rf"{packages.ROOT}/[a-z_-]+-([0-9]{{1,9}}(?:\.[0-9]{{1,9}}){{1,3}})-[0-9a-f]+/"
+)
+_VERSION_LINE_PATTERN = re.compile(r"version-(etcd|containerd)=v?([0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9})")
 
 
 class Program(msgspec.Struct, frozen=True):

@@ -143,8 +143,11 @@ def _order_by_skew_policy(changes: Sequence[MinorChange]) -> tuple[tuple[MinorCh
 
 def _minor_change_problems(changes: Sequence[MinorChange], joining_names: Sequence[str]) -> Iterator[str]:
     for minors in sorted({change.minors for change in changes}):
-        components = dict.fromkeys(change.component for change in changes if change.minors == minors)
-        if problem := version_skew.skipped_version_problem(", ".join(components), *minors):
+        affected = [change for change in changes if change.minors == minors]
+        components = dict.fromkeys(change.component for change in affected)
+        if problem := version_skew.skipped_version_problem(
+            ", ".join(components) + _few_machines(affected), *minors
+        ):
             yield problem
     if joining_names and _is_upgrade([change for change in changes if change.component == _API]):
         yield (
@@ -159,7 +162,7 @@ def _minor_change_risks(inventory: model.Inventory, changes: Sequence[MinorChang
         return
     old_versions = ", ".join(sorted({change.old for change in changes}))
     verb = "upgraded" if _is_upgrade(changes) else "downgraded"
-    yield f"Kubernetes is {verb} from {old_versions} to {changes[0].new}."
+    yield f"Kubernetes is {verb} from {old_versions} to {changes[0].new}{_few_machines(changes)}."
     if any(change.component == "kubelet" for change in changes):
         yield (
             "Each node is drained before its kubelet changes, which restarts its pods."
@@ -167,6 +170,13 @@ def _minor_change_risks(inventory: model.Inventory, changes: Sequence[MinorChang
             else "The kubelets change under running pods. Kubernetes supports that only for patch releases; "
             "set upgrade.drain: always to drain each node first."
         )
+
+
+def _few_machines(changes: Sequence[MinorChange]) -> str:
+    """Name the machines if the API servers keep their version, because those machines then are the cause."""
+    if any(change.component == _API for change in changes):
+        return ""
+    return f" (on {', '.join(dict.fromkeys(change.machine for change in changes))})"
 
 
 def _implementation_label(version: str) -> str:

@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import base64
 import datetime
+import re
 import shlex
-import tempfile
+from collections.abc import Iterable, Mapping
 from concurrent import futures
-from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 
 from control_plane.lib.tls import certificate_files, certificates
 from kubeforge.inventory import example_addresses, model
@@ -21,6 +24,8 @@ from kubeforge.state.remote import machines
 _READ_SCRIPT = (
     "cd /etc/kubernetes && for file in {}; do [ -f $file ] && echo $file $(base64 -w0 $file); done; true"
 )
+_KUBECONFIG_DATA = re.compile(rb"client-(certificate|key)-data\"?: *\"?([\w+/=]+)")
+_MAX_ENCODED_FILE_BYTES = 256 << 10
 
 
 def import_renewed_certificates(
@@ -28,6 +33,11 @@ def import_renewed_certificates(
 ) -> None:
     """Fetch newer versions of certificates that are due. The `pki` stage reissues the rest."""
     renew_before = inventory.settings.pki.renew_before
+    cas = [
+        ca
+        for path in state.pki_dir.glob("**/*ca.crt")
+        for ca in x509.load_pem_x509_certificates(path.read_bytes())
+    ]
 
     def import_from_machine(machine: model.Machine) -> None:
         tree = state.machines_dir / machine.name
@@ -44,24 +54,44 @@ def import_renewed_certificates(
             )
         except ssh.Unreachable:
             return  # the stages that need this machine report it
-        with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory:
-            for file, data in downloaded_files.items():
-                states.write_atomic(Path(directory) / file, data)
-            for new in certificate_files.find_certificates(Path(directory)):
-                if not new.needs_renewal(now, renew_before) and _is_renewal_of(new, certs_due[new.path]):
-                    for file in new.files:
-                        states.write_atomic(tree / file, downloaded_files[file])
+        for old in certs_due.values():
+            new = _stored_certificate(old, downloaded_files)
+            if new and _is_renewal_of(new, old, cas) and not new.needs_renewal(now, renew_before):
+                for file, data in certificate_files.replacement_files(tree, old, new.pair).items():
+                    states.write_atomic(tree / file, data)
 
     with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.cluster))) as pool:
         list(pool.map(import_from_machine, inventory.cluster))
 
 
+def _stored_certificate(
+    old: certificate_files.StoredCertificate, files: Mapping[str, bytes]
+) -> certificate_files.StoredCertificate | None:
+    """Return the key pair that has replaced `old` on the machine. Nothing else in its files is used."""
+    try:
+        if old.path.endswith(".crt"):
+            key, certificate = (files[file] for file in old.files)
+        else:
+            values = dict(_KUBECONFIG_DATA.findall(files[old.path]))
+            key, certificate = (base64.b64decode(values[part]) for part in (b"key", b"certificate"))
+        certificates.load_key(key)
+        x509.load_pem_x509_certificate(certificate)
+    except (KeyError, ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+        return None
+    return certificate_files.StoredCertificate(old.path, certificates.Pair(certificate, key))
+
+
 def _is_renewal_of(
-    new: certificate_files.StoredCertificate, old: certificate_files.StoredCertificate
+    new: certificate_files.StoredCertificate,
+    old: certificate_files.StoredCertificate,
+    cas: Iterable[x509.Certificate],
 ) -> bool:
-    """Return whether `new` has the same subject and expires later. The `pki` stage checks the rest."""
-    same_subject = certificates.subject_of(new.certificate) == certificates.subject_of(old.certificate)
-    return same_subject and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc
+    """Return whether a CA has signed `new` for the same subject and longer. `pki` checks the rest."""
+    return (
+        any(certificates.is_issued_by(new.certificate, ca) for ca in cas)
+        and certificates.subject_of(new.certificate) == certificates.subject_of(old.certificate)
+        and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc
+    )
 
 
 def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
@@ -75,7 +105,7 @@ def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) 
     contents = {}
     for line in lines:
         name, _, text = line.partition(" ")
-        if name in files:
+        if name in files and len(text) <= _MAX_ENCODED_FILE_BYTES:
             try:
                 contents[name] = base64.b64decode(text, validate=True)
             except ValueError as error:

@@ -249,10 +249,11 @@ def _plan_machine_changes(
         fingerprint,
         preflight.cached_facts_outside_limit(inventory, state, scope.limit),
         lambda found: migration_kinds.require_no_changes(inventory, found, state),
+        members.read(state),
     )
     if reason := lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         raise lost_datastore.lost_datastore_error(inventory, reason)
-    inventory = checks.with_second_addresses(inventory, facts_by_name)
+    inventory = checks.with_second_addresses(inventory, facts_by_name, members.read(state))
     kubelet_certificates.enable_verification(inventory, facts_by_name, state_copy, now)
     for name, machine_facts in facts_by_name.items():
         if immutable_settings.migrates_to_etcd(inventory, machine_facts):

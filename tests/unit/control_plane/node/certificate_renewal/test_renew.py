@@ -81,6 +81,32 @@ async def test_renewal_keeps_all_certificates_valid_for_five_years(
             assert (state.machines_dir / tree.name / path.relative_to(tree)).read_bytes() == path.read_bytes()
 
 
+def test_only_key_pairs_that_the_cluster_signed_are_imported(state, inventory, monkeypatch) -> None:
+    tree, now = state.machines_dir / "w1", NOW + 360 * DAY
+    ca = certificates.load_ca(
+        certificates.Pair(*((state.pki_dir / name).read_bytes() for name in ("ca.crt", "ca.key")))
+    )
+    stored = {item.path: item for item in certificate_files.find_certificates(tree)}
+    before = {path: (tree / path).read_bytes() for path in stored}
+
+    def renewed(path, signer):
+        key = certificates.generate_key("ecdsa-p256")
+        subject = certificates.subject_of(stored[path].certificate)
+        pem = certificates.sign_certificate(subject, key.public_key(), signer(key), 365 * DAY, now)
+        pair = certificates.Pair(pem, certificates.key_pem(key))
+        return certificate_files.replacement_files(tree, stored[path], pair)[path]
+
+    genuine = renewed("kube-network.conf", lambda key: ca)
+    files = {
+        "kube-network.conf": genuine + b"extra: " + b"[" * 100_000,
+        "kube-proxy.conf": renewed("kube-proxy.conf", lambda key: msgspec.structs.replace(ca, key=key)),
+        "node-storage.conf": b"client-certificate-data: AAAA\nclient-key-data: AAAA",
+    }
+    monkeypatch.setattr(renewals, "_read", lambda machine, *_: files if machine.name == "w1" else {})
+    renewals.import_renewed_certificates(inventory, state, now)
+    assert {path: (tree / path).read_bytes() for path in stored} == before | {"kube-network.conf": genuine}
+
+
 async def test_interrupted_certificate_renewal_is_completed(state: states.ClusterState) -> None:
     tree = state.machines_dir / "cp1"
     (tree / "pki/apiserver.key").write_bytes(certificates.key_pem(certificates.generate_key("ecdsa-p256")))

@@ -35,3 +35,16 @@ def test_upgrade_retry_keeps_backup_from_before_first_attempt(tmp_path, monkeypa
     assert [file.name.split("-")[2] for file in sorted(state.backups_dir.iterdir())] == [
         f"2026010{day}" for day in kept
     ]
+
+
+def test_worker_with_an_older_release_does_not_replace_the_backups(tmp_path, monkeypatch):
+    monkeypatch.setattr(upgrade.converge, "prepare", lambda *_: None)
+    monkeypatch.setattr(upgrade.builtin_objects, "apply", lambda *_: None)
+    monkeypatch.setattr(upgrade.rollout, "run", lambda *_, **__: None)
+    state = ClusterState(tmp_path)
+    plan = upgrade.Upgrade(
+        releases={"cp1": "2", "w1": "1"}, to="2", waves=(upgrade.Wave("workers", ("w1",)),)
+    )
+    now = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
+    upgrade.run(INVENTORY, state, {}, plan, progress.SilentReporter(), now)
+    assert not state.backups_dir.exists()
