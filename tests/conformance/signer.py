@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import base64
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 
 from tests.conformance.api import Object
 from tests.conformance.conftest import Namespace
 from tests.conformance.hooks import self_signed_certificate
 from tests.e2e.cluster import eventually
+from tests.support import certs
 
 BUNDLES = "/apis/certificates.k8s.io/v1/clustertrustbundles"
 #: A pod says by this annotation which path its SPIFFE identity has.
@@ -68,22 +68,15 @@ class Signer:
             x509.UniformResourceIdentifier(f"spiffe://cluster.local{path}"),
             x509.DNSName(spec["podName"]),
         ]
-        key: Any = self._key
-        cert = (
-            x509.CertificateBuilder()
-            .subject_name(x509.Name([]))
-            .issuer_name(self._ca.subject)
-            .public_key(csr.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(begin)
-            .not_valid_after(end)
-            .add_extension(x509.SubjectAlternativeName(names), critical=True)
-            .sign(key, hashes.SHA256())
+        options = {"issuer": self._ca.subject, "not_before": begin, "not_after": end}
+        sans = [(x509.SubjectAlternativeName(names), True)]
+        cert = certs.certificate(
+            x509.Name([]), self._key, public_key=csr.public_key(), extensions=sans, **options
         )
         now = begin.isoformat().replace("+00:00", "Z")
         return {
             "conditions": [{"type": "Issued", "status": "True", "reason": "Test", "lastTransitionTime": now}],
-            "certificateChain": cert.public_bytes(serialization.Encoding.PEM).decode(),
+            "certificateChain": certs.pem(cert).decode(),
             "notBefore": now,
             "notAfter": end.isoformat().replace("+00:00", "Z"),
             "beginRefreshAt": (begin + (end - begin) / 2).isoformat().replace("+00:00", "Z"),

@@ -7,7 +7,6 @@ import json
 from typing import Any
 
 import pytest
-from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
@@ -16,6 +15,7 @@ from tests.conformance.api import ApiError, Object
 from tests.conformance.conftest import Namespace
 from tests.conformance.hooks import self_signed_certificate
 from tests.e2e.cluster import container, eventually, idle_pod, names, pod
+from tests.support import certs
 
 MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 
@@ -207,11 +207,7 @@ def test_subject_access_review_matches_actual_authorization(namespace: Namespace
 
 def _certificate_request(form: serialization.Encoding) -> str:
     """A certificate request, in base64."""
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "e2e")])
-    built = x509.CertificateSigningRequestBuilder(name).sign(
-        ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()
-    )
-    return base64.b64encode(built.public_bytes(form)).decode()
+    return base64.b64encode(certs.signing_request("e2e").public_bytes(form)).decode()
 
 
 @pytest.mark.conformance("[sig-auth] Certificates API should support CSR API operations")

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.component.cloud_controller_manager.google_description import ApiRejection, DiscoveryDocument
+from tests.support import certs
 
 PROJECT, REGION = "testing-1", "europe-west3"
 ZONES = tuple(f"{REGION}-{letter}" for letter in "abc")
@@ -322,10 +322,7 @@ class SimulatedGcp:
 
 @functools.cache
 def _generate_private_key() -> str:
-    key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    ).decode()
+    return certs.pem(rsa.generate_private_key(public_exponent=65537, key_size=2048)).decode()
 
 
 def _referenced_resources(body: Any) -> list[str]:

@@ -17,8 +17,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from cryptography.hazmat.primitives import serialization
-
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, format_time, is_deleting, key_of
 from control_plane.api.resources import PODS, SERVICE_ACCOUNTS, GroupVersionResource
@@ -27,6 +25,7 @@ from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Client
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
+from tests.support import certs
 from tests.waiting import poll_interval
 
 _ROOT = Path(__file__).parents[3]
@@ -37,11 +36,8 @@ class Manager:
     def __init__(self, server: RunningServer, directory: Path) -> None:
         self.server, self.folder = server, directory
         self.process: subprocess.Popen[bytes] | None = None
-        key = server.authority._key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        )
         self.ca_key = directory / "ca.key"
-        self.ca_key.write_bytes(key)
+        self.ca_key.write_bytes(certs.pem(server.authority._key))
 
     @property
     def log(self) -> str:

@@ -10,7 +10,6 @@ from typing import Any
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from control_plane.api import aggregated_roles
@@ -27,6 +26,7 @@ from control_plane.controller_manager.access import bootstrap_tokens, token_secr
 from control_plane.controller_manager.policy import disruption
 from control_plane.controller_manager.volume import binder_updates, ephemeral, protection
 from control_plane.controller_manager.volume.binder import VolumeBinder
+from tests.support import certs
 from tests.unit.control_plane.controller_manager.world import World
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -139,10 +139,7 @@ def test_bootstrap_token_expires_at_expiration_or_when_unparsable(
     ],
 )
 def test_token_secrets_are_filled_once_and_belong_to_one_account(key: Any, algorithm: str) -> None:
-    pem = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    signer = token_secrets.Signer(pem)
+    signer = token_secrets.Signer(certs.pem(key))
     account: Object = {"metadata": {"name": "sa", "namespace": "ns", "uid": "u1"}}
     secret: Object = {
         "metadata": {"name": "s", "namespace": "ns", "annotations": {token_secrets.NAME_ANNOTATION: "sa"}}

@@ -6,8 +6,6 @@ import base64
 from datetime import timedelta
 
 import pytest
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from control_plane.api.errors import conflict
 from control_plane.api.meta import format_time, is_deleting, with_metadata
@@ -36,6 +34,7 @@ from control_plane.controller_manager.workload import (
     statefulset_plan,
 )
 from control_plane.controller_manager.workload.replicaset import ReplicaSetController, replica_set_status
+from tests.support import certs
 from tests.unit.control_plane.controller_manager import garbage_cluster as garbage
 from tests.unit.control_plane.controller_manager import tainted_devices as device_taints
 from tests.unit.control_plane.controller_manager.app_objects import deployment, replica_set
@@ -170,9 +169,7 @@ async def test_unknown_in_tree_provisioner_gives_provisioning_failed_event():
 
 
 def test_a_token_secret_keeps_a_custom_namespace():
-    key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
+    key = certs.pem(certs.new_key())
     metadata, custom = {"name": "a", "namespace": "ns", "uid": "u"}, base64.b64encode(b"other").decode()
     secret = {"metadata": metadata, "data": {"namespace": custom}}
     filled = token_secrets.populate_token_secret(
