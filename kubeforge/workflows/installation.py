@@ -90,7 +90,13 @@ def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
     _register_deleted_nodes(context, outcome)
     _publish_state(context, outcome)
     changed_by_machine = upgrade.run(
-        outcome.inventory, context.state, outcome.bundles, outcome.upgrade, context.reporter, context.now
+        outcome.inventory,
+        context.state,
+        outcome.bundles,
+        outcome.upgrade,
+        context.reporter,
+        context.now,
+        outcome.pki.bootstrap_token if outcome.pki else "",
     )
     return update_outcome(outcome, converge=converge.Result(changed=changed_by_machine))
 

@@ -96,8 +96,11 @@ def run(
     upgrade: Upgrade,
     reporter: progress.Reporter,
     now: datetime.datetime,
+    bootstrap_token: str = "",
 ) -> dict[str, int]:
     """Upgrade the machines that run another release. New machines join later.
+
+    A kubelet whose certificate is revoked or has expired needs `bootstrap_token` to pass its wave's checks.
 
     Returns the number of changed steps for each machine.
 
@@ -114,7 +117,7 @@ def run(
     has_new_rules = True
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
-        builtin_objects.apply(installed_inventory, state, reporter.step)
+        builtin_objects.apply(installed_inventory, state, reporter.step, bootstrap_token)
     except errors.VerifyError as error:
         has_new_rules = False
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")

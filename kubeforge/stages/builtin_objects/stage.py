@@ -85,12 +85,16 @@ def apply_when_api_ready(
     return asyncio.run(_apply_when_api_ready(inventory, state, bootstrap_token, stop))
 
 
-def apply(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> tuple[Change, ...]:
+def apply(
+    inventory: model.Inventory, state: states.ClusterState, progress: Progress, bootstrap_token: str = ""
+) -> tuple[Change, ...]:
     """Apply the objects and label all nodes, keeping what machines on an older release need.
 
     Raises: errors.VerifyError.
     """
-    return asyncio.run(_translate_api_errors(_apply_and_label_nodes(inventory, state, progress), inventory))
+    return asyncio.run(
+        _translate_api_errors(_apply_and_label_nodes(inventory, state, progress, bootstrap_token), inventory)
+    )
 
 
 def plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
@@ -141,11 +145,11 @@ async def _run_stage(
 
 
 async def _apply_and_label_nodes(
-    inventory: model.Inventory, state: states.ClusterState, progress: Progress
+    inventory: model.Inventory, state: states.ClusterState, progress: Progress, token: str
 ) -> tuple[Change, ...]:
     async with client(state) as api:
         await wait_for_api_ready(api, API_DEADLINE)
-        changes = await _apply_objects(api, inventory, state, "", dry_run=False)
+        changes = await _apply_objects(api, inventory, state, token, dry_run=False)
         return (*changes, *await _label_nodes(api, inventory, progress))
 
 

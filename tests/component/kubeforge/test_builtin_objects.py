@@ -15,7 +15,9 @@ import yaml
 
 from kubeforge import resources
 from kubeforge.inventory import load, model
+from kubeforge.operations.membership import credentials
 from kubeforge.stages.builtin_objects import admin_client, creation_block, manifests, pruning, stage
+from kubeforge.stages.pki import bootstrap_tokens
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 
@@ -267,3 +269,15 @@ def test_up_lifts_the_block_of_an_interrupted_down(cluster: Cluster) -> None:
     for resource in ("validatingadmissionpolicies", "validatingadmissionpolicybindings"):
         path = f"/apis/admissionregistration.k8s.io/v1/{resource}/{creation_block.NAME}"
         assert cluster.admin.get(path).status == 404
+
+
+def test_upgrade_creates_each_nodes_token_and_deletes_those_of_an_aborted_run(cluster: Cluster) -> None:
+    inventory, state = cluster.admin_host({})
+    states.write_atomic(state.machines_dir / "w1" / states.BOOTSTRAP_KUBECONFIG, "")
+    secrets = ("aaaaaa.0123456789abcdef", "bbbbbb.0123456789abcdef")
+    for secret in secrets:
+        stage.apply(inventory, state, lambda *_: None, secret)
+    clients = [cluster.server.token(bootstrap_tokens.token_for_node(secret, "w1")) for secret in secrets]
+    assert [client.get("/api").status for client in clients] == [401, 200]
+    assert credentials.revoke(inventory, state, ["w1"]) == []
+    assert clients[1].get("/api").status == 401
