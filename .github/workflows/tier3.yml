@@ -32,6 +32,7 @@ jobs:
           - suites: test-convergence
           - suites: test-platform
           - suites: test-soak
+          - suites: test-soak-platform
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

@@ -93,8 +93,19 @@ def client_certificate(cluster: Cluster, name: str) -> None:
 
 
 def serving_certificate(cluster: Cluster, name: str) -> None:
+    """A new certificate, which the gateway loads."""
+    host, key = f"tls.{name}.example", certs.new_key()
+    data = {
+        "tls.crt": certs.base64_pem(certs.certificate(host, key, sans=[host])),
+        "tls.key": certs.base64_pem(key),
+    }
+    cluster.apply(_object("v1", "Secret", "own", type="kubernetes.io/tls", data=data), namespace=name)
+    cluster.kubectl("-n", name, "create", "ingress", "own", f"--rule={host}/*={name}:80,tls=own")
+
+
+def issued_certificate(cluster: Cluster, name: str) -> None:
     """A certificate for one hour from cert-manager, which the gateway loads."""
-    host = f"tls.{name}.example"
+    host = f"issued.{name}.example"
     spec = {
         "secretName": "tls",
         "dnsNames": [host],
@@ -117,9 +128,9 @@ ACTIVITIES: tuple[Callable[[Cluster, str], None], ...] = (
 )
 
 
-def run_once(cluster: Cluster, name: str) -> None:
+def run_once(cluster: Cluster, name: str, *, has_cert_manager: bool) -> None:
     """Runs all activities in a new namespace of this name."""
     cluster.kubectl("create", "namespace", name)
-    for activity in ACTIVITIES:
+    for activity in (*ACTIVITIES, issued_certificate) if has_cert_manager else ACTIVITIES:
         activity(cluster, name)
     cluster.kubectl("delete", "namespace", name, "--wait=false")

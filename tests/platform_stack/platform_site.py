@@ -45,7 +45,7 @@ iptables -w -P FORWARD DROP
 class Site:
     stack: Stack
     servers: machines.Servers
-    #: The CNI plugin comes first.
+    #: The CNI plugin comes first. Without any, the cluster has the built-in network.
     products: list[ModuleType]
 
     def write_inventory(self, workers: Object = WORKERS, **extra_settings: object) -> None:
@@ -53,7 +53,7 @@ class Site:
             "name": NAME,
             "cgroup_driver": "cgroupfs",
             "hardening": "baseline",
-            "network": self.products[0].SETTINGS,
+            "network": self.products[0].SETTINGS if self.products else {},
             "gateway": {"enabled": True},
             "monitoring": {"enabled": True},
             "registries": {
@@ -88,7 +88,7 @@ class Site:
             with timed(f"round {self.stack.round}: {product.__name__.rpartition('.')[2]}"):
                 product.use(self.stack)
 
-        with ThreadPoolExecutor(len(self.products)) as pool:
+        with ThreadPoolExecutor(len(self.products) or 1) as pool:
             outcomes = [pool.submit(use, product) for product in self.products]
         failures = [failure for outcome in outcomes if (failure := outcome.exception())]
         self.stack.round += 1
@@ -121,13 +121,14 @@ def timed(what: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def prepare_site(directory: Path) -> Iterator[Site]:
+def prepare_site(directory: Path, *, has_products: bool = True) -> Iterator[Site]:
     """Starts the machines with their firewalls, and the registry mirror."""
     sources = Path(path).resolve() if (path := os.environ.get("PLATFORM_SOURCES")) else None
     names = os.environ.get("PLATFORM_PRODUCTS", " ".join(PRODUCTS)).split()
     products = [
         importlib.import_module(f"tests.platform_stack.products.{name}")
         for name in (os.environ.get("PLATFORM_PLUGIN") or "calico", *names)
+        if has_products
     ]
     images = (sources or directory) / "images"
     images.mkdir(exist_ok=True)
@@ -141,7 +142,9 @@ def prepare_site(directory: Path) -> Iterator[Site]:
         stack = Stack(directory, sources, cleanup)
         (directory / "helm").symlink_to(REPOSITORY / ".cache/bin/helm-4.3")
         cleanup.enter_context(pytest.MonkeyPatch.context()).setenv("PATH", str(directory), prepend=os.pathsep)
-        cleanup.callback(Mirror(images, stack.host_address, _MIRROR_PORT, pulls=not sources).close)
+        cleanup.callback(
+            Mirror(images, stack.host_address, _MIRROR_PORT, pulls=has_products and not sources).close
+        )
         for name in addresses:
             servers.shell(name, _FIREWALL)
         yield Site(stack, servers, products)

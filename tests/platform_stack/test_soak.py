@@ -1,6 +1,7 @@
 """Under steady churn on the platform suite's cluster, no service keeps growing.
 
-It takes SOAK_MINUTES, by default 120, of which the first quarter lets caches fill.
+It takes SOAK_MINUTES, by default 120, of which the first quarter lets caches fill. The cluster has only the
+built-in images, unless SOAK_PLATFORM or PLATFORM_SOURCES asks for the platform suite's software too.
 All measurements are in usage.csv in the test's temporary directory.
 """
 
@@ -18,7 +19,7 @@ import pytest
 
 from tests.platform_stack import churn, usage
 from tests.platform_stack.platform_site import Site, prepare_site
-from tests.platform_stack.products import monitoring
+from tests.platform_stack.products import cert_manager
 
 _SOAK_SECONDS = 60 * float(os.environ.get("SOAK_MINUTES") or 120)
 _SECONDS_PER_PASS = 30
@@ -29,10 +30,7 @@ _AVOIDABLE_STALL = _BUSY_STALL + r"(.*component_base/memory\.py|: GET ./metrics)
 
 
 def sample(site: Site) -> dict[usage.Series, float]:
-    tasks = {
-        (series["metric"]["instance"], series["metric"]["job"], "tasks"): float(series["value"][1])
-        for series in monitoring.query(site.stack.cluster, "kubeforge_event_loop_tasks")
-    }
+    tasks = usage.of_event_loops(site.stack.cluster, site.servers)
     assert tasks
     return usage.of_units(site.servers) | tasks
 
@@ -44,7 +42,11 @@ def soak(site: Site, seconds: float, record: Path) -> None:
     for number in itertools.takewhile(lambda _: time.time() < started_at + seconds, itertools.count(1)):
         next_pass_at = time.time() + _SECONDS_PER_PASS
         try:
-            churn.run_once(site.stack.cluster, f"churn-{started_at:.0f}-{number}")
+            churn.run_once(
+                site.stack.cluster,
+                f"churn-{started_at:.0f}-{number}",
+                has_cert_manager=cert_manager in site.products,
+            )
             values = sample(site)
         except (Exception, pytest.fail.Exception):
             # This fails the test at its end, so that hours of measurements are not lost.
@@ -75,10 +77,12 @@ def soak(site: Site, seconds: float, record: Path) -> None:
 
 @pytest.mark.timeout(_SOAK_SECONDS + 4 * 3600)
 def test_no_service_keeps_growing(tmp_path: Path) -> None:
-    with prepare_site(tmp_path) as site:
+    has_products = bool(os.environ.get("SOAK_PLATFORM") or os.environ.get("PLATFORM_SOURCES"))
+    with prepare_site(tmp_path, has_products=has_products) as site:
         site.stack.is_upgraded = True
         site.write_inventory()
         site.kubeforge("up")
+        usage.allow_scraping(site.stack.cluster)
         site.use_everything()
         soak(site, _SOAK_SECONDS, tmp_path / "usage.csv")
         site.use_everything()
