@@ -19,6 +19,9 @@
       kubeforge.machine.rollout: {operation: finish}
 
     - name: Commit the upgrade step
+      kubeforge.machine.rollout: {operation: commit}
+
+    - name: Discard the previous files
       kubeforge.machine.rollout: {operation: begin}
 
     - name: Wait until the cluster has switched to the new version

@@ -221,6 +221,10 @@ class _Rollout:
                     converge.SITE_PLAYBOOK, f"rollout-{wave.machines[0]}", variables, *arguments
                 )
 
+        def commit(wave: waves.Wave) -> None:
+            for name in wave.machines:
+                calls.commit(name)
+
         def revert(wave: waves.Wave) -> None:
             if is_rendered and wave.kind == "workers":
                 calls.revert(*wave.machines)
@@ -236,6 +240,7 @@ class _Rollout:
             self._progress,
             "the rollout",
             revert=revert,
+            commit=commit,
             at_once=at_once,
             restarts_kubelet={name for name in units if "kubelet" in units[name]},
             checks=rollout.Checks(

@@ -72,12 +72,13 @@ def run(
     description: str,
     *,
     revert: Change | None = None,
+    commit: Change = lambda wave: None,
     restarts_kubelet: Collection[str] = (),
     checks: Checks | None = None,
     prepare: Callable[[Wave], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
     at_once: int = 1,
 ) -> None:
-    """Call `change` for each wave in turn, and `revert` for a wave that fails.
+    """Call `change` for each wave in turn, then `commit` if it passes its checks, and `revert` if it fails.
 
     `description` names the operation in errors. Nodes in `restarts_kubelet` must report again, because a
     silent node stays Ready for a while. The context `prepare` surrounds a wave, its checks and its revert.
@@ -108,6 +109,7 @@ def run(
                 with outcome.recording_failure(wave, revert):
                     change(wave)
                     gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
+                    commit(wave)
             outcome.completed.add(wave)
             return gate
         return None

@@ -55,6 +55,7 @@ def _rollout_call(task: str, operation: str) -> Call:
 
 _BEGIN = _rollout_call("Revert the last rollout if it was interrupted", "begin")
 _FINISH = _rollout_call("Wait for the restarted services", "finish")
+_COMMIT = _rollout_call("Keep the new configuration", "commit")
 _REVERT = _rollout_call("Restore the previous configuration", "revert")
 
 
@@ -93,6 +94,10 @@ class RenderedCalls:
     def apply(self, name: str) -> None:
         """Make a machine's changes, and wait for the services that restart."""
         self._run(name, [_BEGIN, *self._changes[name], _FINISH], self._rollout)
+
+    def commit(self, name: str) -> None:
+        """Keep a machine's changes. Until then, the next run reverts them."""
+        self._run(name, [_COMMIT], self._rollout)
 
     def revert(self, name: str) -> None:
         self._run(name, [_REVERT], self._rollout)

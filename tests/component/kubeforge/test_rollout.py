@@ -157,6 +157,7 @@ class Machines:
         self.slowdown = 1.0
         self.changed: list[str] = []
         self.reverted: list[str] = []
+        self.committed: list[str] = []
         monkeypatch.setattr(service_health, "read", self._read_service_report)
         for name in ("DEADLINE", "OBSERVE_SECONDS", "WATCH_KUBELET"):
             monkeypatch.setattr(rollout, name, 0.0)
@@ -177,6 +178,7 @@ class Machines:
             ignore_progress,
             "the rollout",
             revert=lambda wave: self.reverted.extend(wave.machines),
+            commit=lambda wave: self.committed.extend(wave.machines),
             at_once=at_once,
             checks=rollout.Checks(
                 inventory=self.inventory, changed=dict.fromkeys(self.problems, ("kubelet",)), **options
@@ -229,6 +231,12 @@ def test_unhealthy_running_service_stops_rollout_but_not_rollback(
 
     machines.roll_out(break_proxy, strict=False)
     assert (machines.reverted, unfinished.describe_unfinished_rollout(state)) == (["w1", "w2"], "")
+
+
+def test_wave_is_committed_only_after_it_has_passed_its_checks(machines: Machines) -> None:
+    with pytest.raises(errors.VerifyError, match="kube-proxy on w2"):
+        machines.roll_out(lambda name: machines.problems.update({name: "broken" if name == "w2" else ""}))
+    assert (machines.committed, machines.reverted) == (["w1"], ["w2"])
 
 
 def test_next_worker_starts_as_soon_as_one_has_passed_but_not_before(operator: AdminHost) -> None:

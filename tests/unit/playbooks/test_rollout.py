@@ -148,6 +148,7 @@ class Machine:
             except Failure:
                 rollout.run({"rollout": {"step": "apply"}, "operation": "revert"}, False)
                 raise
+            rollout.run({"rollout": {"step": "apply"}, "operation": "commit"}, False)
 
 
 @pytest.fixture
@@ -168,7 +169,7 @@ def test_config_change_of_healthy_service_is_deferred_until_its_rollout_wave(mac
     assert not machine.run_rollout_step("hold", "old")
     assert machine.run_rollout_step("hold", "new")
     assert (machine.config_on_disk(), machine.restarts) == ("old", 0)
-    machine.run_rollout_step("apply", "new")
+    machine.up("new")
     assert not machine.run_rollout_step("hold", "new")
     assert (machine.config_on_disk(), machine.runs, machine.restarts) == ("new", "new", 1)
 
@@ -204,6 +205,17 @@ def test_revert_after_a_reboot_reports_that_the_new_configuration_stays(
         rollout.run(params | {"operation": "revert"}, False)
     machine.up("old")
     assert machine.runs == "old"
+
+
+@pytest.mark.parametrize(("is_committed", "expected"), [(False, "old"), (True, "new")])
+def test_next_run_reverts_a_change_that_has_not_passed_the_health_gate(
+    machine: Machine, is_committed: bool, expected: str
+) -> None:
+    machine.run_rollout_step("apply", "new")
+    if is_committed:
+        rollout.run({"rollout": {"step": "apply"}, "operation": "commit"}, False)
+    rollout.run({"rollout": {"step": "hold"}, "operation": "begin"}, False)
+    assert (machine.config_on_disk(), machine.runs) == (expected, expected)
 
 
 def test_resumed_step_keeps_its_changes_until_it_is_reverted(machine: Machine) -> None:

@@ -12,5 +12,9 @@ class ActionModule(RolloutAction):
 
     programs = ("rollout",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
-        "operation": {"type": "str", "choices": ["begin", "resume", "finish", "revert"], "required": True},
+        "operation": {
+            "type": "str",
+            "choices": ["begin", "resume", "finish", "commit", "revert"],
+            "required": True,
+        },
     }

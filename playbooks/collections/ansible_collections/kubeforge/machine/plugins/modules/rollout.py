@@ -10,10 +10,11 @@ options:
   operation:
     description: >-
       C(begin) reverts what an interrupted run left unfinished, and C(resume) keeps it. C(finish) waits until
-      the restarted services are healthy. C(revert) restores the previous files and restarts the services. It
-      fails if the machine has rebooted since C(begin) or C(resume).
+      the restarted services are healthy. C(commit) makes the next C(begin) keep the changes. C(revert)
+      restores the previous files and restarts the services. It fails if the machine has rebooted since
+      C(begin) or C(resume).
     type: str
-    choices: [begin, resume, finish, revert]
+    choices: [begin, resume, finish, commit, revert]
     required: true
 """
 

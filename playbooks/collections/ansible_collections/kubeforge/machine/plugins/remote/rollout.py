@@ -1,4 +1,4 @@
-"""Begins, finishes or reverts this machine's part of a rollout."""
+"""Begins, finishes, commits or reverts this machine's part of a rollout."""
 
 from __future__ import annotations
 
@@ -37,6 +37,9 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             # etcd reloads its certificates without a restart.
             reloaded_units = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
             health.wait_until_healthy([*log["units"], *reloaded_units], params["rollout"], health.STABLE)
+            return {"changed": False}
+        if params["operation"] == "commit":
+            # The copies stay until the next run, because a failure that shows late is still reverted.
             undo.write(log | {"healthy": True})
             return {"changed": False}
         if params["operation"] == "revert":

@@ -39,7 +39,7 @@ def has_rebooted_since_start() -> bool:
 
 def read() -> dict[str, Any]:
     """Return `files` (the digest of what was written, by path), `units` (the action, by name) and whether the
-    machine was `healthy` afterwards."""
+    machine is `healthy`, which only the admin host decides, after its checks."""
     try:
         with open(f"{ROOT}/log.json") as file:
             return dict(json.load(file))
