@@ -132,7 +132,7 @@ def _prepare(
         context,
         schedule.with_old_values(inventory, changes),
         lambda: schedule.with_old_values(load(), changes),
-        pipeline.stages_up_to("remove_replaced"),
+        pipeline.STAGES,
     )
     directory = states.make_dir(state.backups_dir)
     backup = directory / f"before-migration-{context.now:%Y%m%d-%H%M%S}.db"

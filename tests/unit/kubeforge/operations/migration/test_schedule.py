@@ -237,3 +237,21 @@ def test_limit_is_refused(tmp_path, interrupted) -> None:
 def test_only_the_users_own_pods_block_a_change(namespace, blocks) -> None:
     pod = {"metadata": {"name": "probe", "namespace": namespace}, "spec": {"nodeName": "w1"}, "status": {}}
     assert bool(pod_restarts.unmanaged_pod_problems([pod])) == blocks
+
+
+def test_add_ons_are_applied_before_a_migration_starts(tmp_path, monkeypatch) -> None:
+    inventory, runs = load_inventory(tmp_path, service_cidr=NEW), []
+
+    def run(context, variant, load, stages, **options):
+        runs.append((str(variant.settings.service_cidr), stages[-1].name))
+        raise InterruptedError if runs[1:] else kinds.MigrationNeeded([SERVICES], {})
+
+    monkeypatch.setattr(migration.control_plane_replacement, "run", run)
+    monkeypatch.setattr(migration.pki, "issue_admin_kubeconfigs", lambda *arguments: None)
+    monkeypatch.setattr(migration, "require_possible", lambda *arguments: None)
+    monkeypatch.setattr(type(kinds.KINDS["service_cidr"]), "risks", lambda *arguments: ())
+    state, now = states.ClusterState(tmp_path / "state"), datetime.datetime.now(datetime.UTC)
+    context = pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now)
+    with pytest.raises(InterruptedError):
+        migration.run(context, inventory, lambda: inventory, consent=migration.Consent.ANY)
+    assert runs[1] == (OLD, "user_addons")
