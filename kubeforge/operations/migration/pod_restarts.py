@@ -1,14 +1,13 @@
 """Replaces the pods that still use something old, without taking any workload down.
 
 Pods are evicted, so PodDisruptionBudgets apply. Even without one, each workload loses only one ready pod
-at a time.
+at a time, and never the last of several. That loss is recorded in the cluster before the eviction, so a later
+run also waits until the workload has recovered.
 """
 
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import time
 from collections.abc import Callable, Iterable, Sequence
 
 from control_plane.api import errors as api_errors
@@ -17,6 +16,8 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors
+from kubeforge.operations.migration import workloads
+from kubeforge.operations.migration.workloads import Workload
 from kubeforge.stages.builtin_objects import admin_client, drain
 from kubeforge.waiting import ProgressTimeout
 
@@ -25,10 +26,6 @@ STALL_SECONDS = 600.0
 """How long no pod may make progress."""
 _MOST_WORKLOADS = 20
 """How many workloads are restarted at the same time."""
-_STARTUP_SECONDS = 120
-"""How long a pod that was created before this run gets to become ready."""
-_CREATION_SECONDS = 10
-"""How long a controller gets to create the replacement for a pod that is gone."""
 _MOST_NAMES = 10
 _PROBE_NAMESPACES = ("kubeforge-verify", "kubeforge-check-")
 """Where a killed run leaves its own test pods."""
@@ -99,7 +96,9 @@ async def replace_pods(
         if timeout.is_expired:
             raise errors.VerifyError(
                 "\n".join([f"no pod could be replaced for {stall_seconds:.0f} s", *reasons[:_MOST_NAMES]]),
-                hint="repair or delete those pods, and run kubeforge up again",
+                hint="repair or scale down those workloads, and run kubeforge up again. To continue although "
+                "they have not recovered, first delete the pods that are named as the last ready ones, and "
+                f"the ConfigMap {workloads.RECORD_NAME} in {workloads.RECORD_NAMESPACE}",
             )
         progress("", f"replacing pods, {fewest_left or 0} left; {reasons[0]}")
         await asyncio.sleep(max(drain.POLL, timeout.poll_interval))
@@ -113,78 +112,82 @@ def _is_finished(pod: Object) -> bool:
     return pod["status"].get("phase") in ("Succeeded", "Failed")
 
 
-@dataclasses.dataclass
-class _Loss:
-    """A workload that has not recovered from an eviction."""
-
-    ready_before: int
-    last_seen_terminating: float
-
-
 class _Replacement:
     def __init__(
         self, api: rest.Client, is_outdated: Selector, is_stranded: Selector, spares_stranded: bool
     ) -> None:
         self._spares_stranded = spares_stranded
         self._api, self._is_outdated, self._is_stranded = api, is_outdated, is_stranded
-        self._losses: dict[str, _Loss] = {}
+        self._losses: dict[Workload, int] = {}
+        self._disrupted = 0
 
     async def advance(self) -> tuple[int, list[str]]:
         """Evict what may go now. Return the number of outdated pods, and what there is to wait for."""
-        workloads: dict[str, list[Object]] = {name: [] for name in self._losses}
+        self._losses = await workloads.read_losses(self._api)
+        by_workload: dict[Workload, list[Object]] = {workload: [] for workload in self._losses}
         for pod in (await self._api.list(PODS)).items:
             if not is_static(pod) and not _is_finished(pod):
-                owner = meta.controller_of(pod)
-                name = f"{owner['kind']} {owner['name']}" if owner else f"Pod {meta.name_of(pod)}"
-                workloads.setdefault(f"{name} in {meta.namespace_of(pod)}", []).append(pod)
-        left, reasons = 0, []
-        for name, pods in sorted(workloads.items()):
-            outdated = [pod for pod in pods if is_running(pod) and self._is_outdated(pod)]
-            if self._spares_stranded and any(map(self._is_stranded, pods)):
-                outdated = list(filter(meta.is_deleting, outdated))
-            left += len(outdated)
-            if reason := self._reason_to_wait(name, pods, outdated) or await self._evict(
-                name, pods, outdated
-            ):
-                reasons.append(f"{name}: {reason}")
-        return left, reasons
+                by_workload.setdefault(workloads.workload_of(pod), []).append(pod)
+        outdated = {workload: self._outdated_among(pods) for workload, pods in sorted(by_workload.items())}
+        reasons = {
+            workload: reason
+            for workload in outdated
+            if (reason := await self._reason_to_wait(workload, by_workload[workload], outdated[workload]))
+        }
+        await self._record(
+            {other: count for other, count in self._losses.items() if other in reasons or outdated[other]}
+        )
+        self._disrupted = len(reasons.keys() & self._losses.keys())
+        for workload, pods in outdated.items():
+            if pods and workload not in reasons:
+                reasons[workload] = await self._evict(workload, by_workload[workload], pods)
+        left = sum(map(len, outdated.values()))
+        return left, [f"{workload}: {reason}" for workload, reason in reasons.items()]
 
-    def _reason_to_wait(self, name: str, pods: Sequence[Object], outdated: Sequence[Object]) -> str:
-        loss = self._losses.get(name)
+    def _outdated_among(self, pods: Sequence[Object]) -> list[Object]:
+        outdated = [pod for pod in pods if is_running(pod) and self._is_outdated(pod)]
+        is_spared = self._spares_stranded and any(map(self._is_stranded, pods))
+        return list(filter(meta.is_deleting, outdated)) if is_spared else outdated
+
+    def _count_available(self, pods: Sequence[Object]) -> int:
+        """Count the ready pods, and those that will be once their node is back."""
+        return sum(_is_ready(pod) or (self._is_stranded(pod) and not meta.is_deleting(pod)) for pod in pods)
+
+    async def _reason_to_wait(
+        self, workload: Workload, pods: Sequence[Object], outdated: Sequence[Object]
+    ) -> str:
         if terminating := next(filter(meta.is_deleting, outdated), None):
-            if loss:
-                loss.last_seen_terminating = time.monotonic()
             return f"{meta.name_of(terminating)} is terminating"
-        old_uids = set(map(meta.uid_of, outdated))
-        unready = [pod for pod in pods if meta.uid_of(pod) not in old_uids and not _is_ready(pod)]
-        starting = [pod for pod in unready if not meta.is_deleting(pod) and not self._is_stranded(pod)]
-        is_reduced = loss is not None and sum(map(_is_ready, pods)) < loss.ready_before
-        for pod in starting:
-            # An interrupted run may have evicted a young pod's predecessor. An older one was already broken.
-            if is_reduced or (outdated and not loss and _age_seconds(pod) < _STARTUP_SECONDS):
-                return f"{meta.name_of(pod)} is not ready"
-        # A workload may also have been scaled down, or have finished.
-        if (
-            loss
-            and is_reduced
-            and not unready
-            and time.monotonic() < loss.last_seen_terminating + _CREATION_SECONDS
-        ):
-            return "waiting for a new pod"
-        self._losses.pop(name, None)
+        if workload not in self._losses:
+            return ""
+        available, needed = self._count_available(pods), self._losses[workload]
+        # The workload may also have been scaled down, or have finished.
+        if available < needed and (desired := await workloads.desired_pods(self._api, workload)) is not None:
+            needed = min(needed, desired)
+        if available < needed:
+            unready = (pod for pod in pods if not _is_ready(pod) and not self._is_stranded(pod))
+            name = next(map(meta.name_of, unready), "")
+            return f"{name} is not ready" if name else "its controller has not created a new pod"
         return ""
 
-    async def _evict(self, name: str, pods: Sequence[Object], outdated: Sequence[Object]) -> str:
-        if not outdated:
-            return ""
-        if len(self._losses) >= _MOST_WORKLOADS:
+    async def _evict(self, workload: Workload, pods: Sequence[Object], outdated: Sequence[Object]) -> str:
+        if self._disrupted >= _MOST_WORKLOADS:
             return "waiting for its turn"
-        pod = min(outdated, key=_is_ready)
+        pod, available = min(outdated, key=_is_ready), self._count_available(pods)
+        if _is_ready(pod):
+            if available == 1 and await self._wants_several_pods(workload, pods):
+                return f"{meta.name_of(pod)} is its last ready pod"
+            await self._record(self._losses | {workload: available})
         if refusal := await drain.evict_pod(self._api, pod):
             return f"{meta.name_of(pod)}: {refusal}"
-        self._losses[name] = _Loss(sum(map(_is_ready, pods)), time.monotonic())
+        self._disrupted += 1
         return f"{meta.name_of(pod)} was evicted"
 
+    async def _wants_several_pods(self, workload: Workload, pods: Sequence[Object]) -> bool:
+        desired = await workloads.desired_pods(self._api, workload)
+        return (sum(not meta.is_deleting(pod) for pod in pods) if desired is None else desired) > 1
 
-def _age_seconds(pod: Object) -> float:
-    return time.time() - meta.parse_time(pod["metadata"]["creationTimestamp"]).timestamp()
+    async def _record(self, losses: dict[Workload, int]) -> None:
+        if losses != self._losses:
+            await workloads.write_losses(self._api, losses)
+            self._losses = losses

@@ -14,7 +14,7 @@ from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.config import families
-from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves
+from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves, workloads
 from kubeforge.stages.builtin_objects import admin_client, applying, manifests, pruning
 from kubeforge.state import local as states
 from tests.e2e.cluster import service, workload
@@ -376,6 +376,57 @@ def test_replacement_stops_and_names_the_obstacle(site: Site, obstacle: str) -> 
                 )
             )
     assert len(old & set(map(meta.uid_of, site.get("pods")["items"]))) == (3 if obstacle == "budget" else 2)
+
+
+def ready_count(site: Site) -> int:
+    pods = site.get("pods")["items"]
+    return sum(meta.is_condition_true(pod, "Ready") and not meta.is_deleting(pod) for pod in pods)
+
+
+def test_workload_whose_new_pods_are_rejected_loses_one_pod_in_all_runs(site: Site) -> None:
+    old = set(map(meta.uid_of, site.get("pods")["items"]))
+
+    def replace(seconds):
+        site.call(
+            lambda api: pod_restarts.replace_pods(
+                api, lambda pod: meta.uid_of(pod) in old, lambda *_: None, stall_seconds=seconds
+            )
+        )
+
+    def stops(reason, ready):
+        with pytest.raises(errors.VerifyError, match=rf"ReplicaSet web-.*({reason}|evicted|terminating)"):
+            replace(1)
+        assert ready_count(site) == ready
+
+    def forget():
+        site.kubectl("delete", "configmap", workloads.RECORD_NAME, "-n", workloads.RECORD_NAMESPACE)
+        eventually(lambda: len(site.get("pods")["items"]) == ready_count(site), "the evicted pod's deletion")
+
+    site.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+    for _ in range(2):
+        stops("has not created a new pod", 2)
+    forget()
+    stops("has not created a new pod", 1)
+    forget()
+    stops("is its last ready pod", 1)
+
+    site.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce-")
+    site.kubectl("scale", "deployment/web", "--replicas=2")
+    replace(120)
+    assert ready_count(site) == 2 and not old & set(map(meta.uid_of, site.get("pods")["items"]))
+    assert site.call(workloads.read_losses) == {}
+
+
+@pytest.mark.parametrize("ending", ["scale", "delete"])
+def test_workload_that_wants_fewer_pods_now_is_not_waited_for(site: Site, ending: str) -> None:
+    workload = workloads.workload_of(site.get("pods")["items"][0])
+    site.call(lambda api: workloads.write_losses(api, {workload: 3}))
+    site.kubectl(ending, "deployment/web", *(["--replicas=1"] if ending == "scale" else []))
+    eventually(lambda: ready_count(site) < 2, "fewer pods")
+    site.call(
+        lambda api: pod_restarts.replace_pods(api, lambda pod: False, lambda *_: None, stall_seconds=120)
+    )
+    assert site.call(workloads.read_losses) == {}
 
 
 def test_service_never_loses_its_external_ips_which_admission_might_not_give_back(
