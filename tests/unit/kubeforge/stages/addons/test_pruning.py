@@ -8,6 +8,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.resources import CONFIG_MAPS, NAMESPACES, GroupVersionResource
 from kubeforge.stages.addons import kinds, objects, pruning
 from tests.unit.control_plane.client.fake_server import FakeServer
+from tests.unit.control_plane.controller_manager.world import World
 
 CRDS = GroupVersionResource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False
@@ -84,3 +85,62 @@ async def test_pruning_keeps_an_object_that_was_recreated_without_the_label():
     server = Server()
     server.store(NAMESPACES, {"metadata": {"name": NAMESPACE.name}})
     assert await reason_to_keep(server, NAMESPACE) == "somebody else recreated it"
+
+
+DELETING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+
+@pytest.mark.parametrize(
+    ("metadata", "fields", "is_kept"),
+    [
+        ({}, {}, True),
+        ({"name": "kube-root-ca.crt"}, {}, False),
+        ({"name": "pruned-too"}, {}, False),
+        (DELETING, {}, False),
+        ({"ownerReferences": [{"uid": "1"}]}, {}, False),
+        ({"annotations": {"helm.sh/hook": "test"}}, {}, False),
+        ({}, {"type": "helm.sh/release.v1"}, False),
+    ],
+)
+async def test_only_users_objects_keep_a_namespace(metadata, fields, is_kept):
+    server = Server()
+    server.store(CONFIG_MAPS, {"metadata": {"name": "a", "namespace": "shop", **metadata}, **fields})
+    also_deleted = [objects.Key("", "ConfigMap", "shop", "pruned-too")]
+    (removal,) = await pruning.plan_removals(server, kinds.DiscoveryCache(server), [NAMESPACE], also_deleted)
+    assert removal.why == "it contains objects that do not belong to this add-on: ConfigMap shop/a" * is_kept
+
+
+async def test_pruning_skips_objects_that_are_gone_and_goes_on_with_the_others():
+    server = Server()
+    server.store(WIDGETS, {"metadata": {"name": "terminating", "namespace": "shop", **DELETING}})
+    server.store(WIDGETS, {"metadata": {"name": "recreated", "namespace": "web"}})
+    keys = [
+        NAMESPACE,
+        objects.Key("", "NotServed", "shop", "a"),
+        *(objects.Key(WIDGETS.group, "Widget", "shop", name) for name in ("gone", "terminating")),
+        recreated := objects.Key(WIDGETS.group, "Widget", "web", "recreated"),
+    ]
+    removals = await pruning.plan_removals(server, kinds.DiscoveryCache(server), keys)
+    assert [removal.key for removal in removals] == [recreated, NAMESPACE]
+
+
+async def test_custom_resources_are_gone_before_anything_else_is_deleted(monkeypatch):
+    monkeypatch.setattr(pruning, "_POLL_SECONDS", 0)
+    server, steps = World(), []
+    widget = objects.Key(WIDGETS.group, "Widget", "shop", "w")
+    server.store(WIDGETS, {"metadata": {"name": "w", "namespace": "shop", "finalizers": ["operator"]}})
+    server.store(NAMESPACES, {"metadata": {"name": "shop"}})
+
+    def report(step):
+        steps.append(step)
+        if step.startswith("waiting"):
+            server.remove(WIDGETS, "w", "shop")
+
+    removals = [
+        pruning.Removal(CRD, CRDS),
+        pruning.Removal(NAMESPACE, NAMESPACES, "it is kept"),
+        pruning.Removal(widget, WIDGETS),
+    ]
+    changes = await pruning.remove(server, removals, report)
+    assert steps == [f"delete {widget}", f"waiting until {widget} is gone", f"delete {CRD}"]
+    assert ([change.key for change in changes], server.names(NAMESPACES)) == ([CRD, widget], ["shop"])

@@ -1,0 +1,178 @@
+"""Which pods a drain evicts and waits for, which errors stop it, and which Nodes are deleted."""
+
+from __future__ import annotations
+
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+
+from control_plane.api.errors import StatusError
+from control_plane.api.resources import NODES, PODS
+from control_plane.client.rest import Unavailable
+from kubeforge import errors
+from kubeforge.inventory import members
+from kubeforge.stages.builtin_objects import admin_client, drain
+from kubeforge.state import local as states
+from tests.support import builders
+from tests.unit.control_plane.controller_manager.world import World
+
+INVENTORY = SimpleNamespace(api_url="https://api.example")
+
+
+class Server(World):
+    """Evictions get `responses` in turn. Without one left, the pod goes."""
+
+    def __init__(self):
+        super().__init__()
+        self.responses, self.evicted, self.progress = [], [], []
+
+    async def create(self, resource, obj, namespace="", *, name, subresource):
+        self.evicted.append(name)
+        if not self.responses:
+            self.remove(PODS, name, namespace)
+        elif error := self.responses.pop(0):
+            raise error
+
+    def add_node(self, name, ready=None, labels=None, address=""):
+        status = {
+            "conditions": [{"type": "Ready", "status": ready}] if ready else [],
+            "addresses": [{"type": "InternalIP", "address": address}],
+        }
+        self.store(NODES, {"metadata": {"name": name, "labels": labels or {}}, "spec": {}, "status": status})
+
+    def report(self, node, text):
+        self.progress.append(text)
+        assert len(self.progress) < 20, "the drain does not end"
+        if "still terminating" in text:
+            self.remove(PODS, "p", "ns")
+
+
+@pytest.fixture
+def server(monkeypatch):
+    server = Server()
+    server.add_node("w1")
+    monkeypatch.setattr(admin_client, "client", lambda _: contextlib.nullcontext(server))
+    monkeypatch.setattr(drain, "POLL", 0)
+    return server
+
+
+@pytest.fixture
+def state(tmp_path):
+    state = states.ClusterState(tmp_path)
+    state.super_admin_kubeconfig.parent.mkdir(parents=True, exist_ok=True)
+    state.super_admin_kubeconfig.touch()
+    return state
+
+
+def owned_by(kind, controller):
+    return {"metadata": {"ownerReferences": [{"kind": kind, "controller": controller}]}}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_evicted"),
+    [
+        ({}, True),
+        ({"phase": "Pending"}, True),
+        ({"phase": "Succeeded"}, False),
+        ({"phase": "Failed"}, False),
+        ({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}, False),
+        (owned_by("DaemonSet", True), False),
+        (owned_by("DaemonSet", False), True),
+        (owned_by("ReplicaSet", True), True),
+    ],
+)
+def test_drain_leaves_static_finished_and_daemonset_pods(server, state, fields, is_evicted):
+    server.store(PODS, builders.pod("p", "ns", **fields))
+    drain.drain_nodes(INVENTORY, state, ["gone", "w1"], server.report)
+    assert bool(server.evicted) == is_evicted
+    assert server.find(NODES, "w1", "")["spec"] == {"unschedulable": True}
+
+
+@pytest.mark.parametrize(
+    ("ready", "deleting", "is_evicted"),
+    [("Unknown", True, False), ("Unknown", False, True), ("False", True, True), (None, True, True)],
+)
+def test_drain_ignores_terminating_pods_only_on_unreachable_nodes(server, state, ready, deleting, is_evicted):
+    server.add_node("w1", ready)
+    server.store(PODS, builders.pod("p", "ns", deleting=deleting))
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert bool(server.evicted) == is_evicted
+
+
+@pytest.mark.parametrize(
+    ("response", "reason", "requests"),
+    [
+        (None, "it is still terminating", 1),
+        (StatusError(404, "", "gone"), "it is still terminating", 1),
+        (StatusError(429, "", "later"), "later", 2),
+        (StatusError(429, "", "later", {"causes": [{}, {"message": "needs 2"}]}), "needs 2", 2),
+        (StatusError(500, "", "more than one PodDisruptionBudget"), "more than one PodDisruptionBudget", 2),
+    ],
+)
+def test_only_blocked_evictions_are_retried(server, state, response, reason, requests):
+    server.store(PODS, builders.pod("p", "ns"))
+    server.responses = [response]
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert f"draining, 1 pod left; ns/p: {reason}" in server.progress
+    assert len(server.evicted) == requests
+
+
+def test_all_pods_of_a_node_are_evicted_at_once(server, state):
+    for name in "pq":
+        server.store(PODS, builders.pod(name, "ns"))
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert server.progress == ["cordoning", "draining, 2 pods left"]
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (StatusError(403, "", "denied"), "draining w1: denied"),
+        (Unavailable("refused"), "is unavailable, so w1 cannot be drained"),
+        (TimeoutError(), "some pods on w1 were not evicted"),
+    ],
+)
+def test_other_errors_stop_the_drain(server, state, error, message):
+    server.store(PODS, builders.pod("p", "ns"))
+    server.responses = [error]
+    with pytest.raises(errors.VerifyError, match=message):
+        drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+
+
+def test_control_plane_node_is_drained_only_on_request(server, state):
+    server.add_node("cp1", labels={"node-role.kubernetes.io/control-plane": ""})
+    with pytest.raises(errors.VerifyError, match="cp1 is a control-plane machine"):
+        drain.drain_nodes(INVENTORY, state, ["w1", "cp1"], server.report)
+    assert not server.progress
+    drain.drain_nodes(INVENTORY, state, ["cp1"], server.report, control_plane=True)
+    assert server.progress == ["cordoning"]
+
+
+def test_only_the_named_nodes_are_deleted(server, state):
+    server.add_node("w2")
+    drain.delete_nodes(state, ["gone", "w1"])
+    assert server.names(NODES) == ["w2"]
+
+
+def test_cluster_without_credentials_is_not_contacted(server, state):
+    state.super_admin_kubeconfig.unlink()
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.delete_nodes(state, ["w1"])
+    assert (server.progress, server.names(NODES)) == ([], ["w1"])
+
+
+@pytest.mark.parametrize(
+    ("name", "reported", "used"),
+    [
+        ("w1", "192.0.2.1", "192.0.2.1"),
+        ("x", "192.0.2.2", "192.0.2.2"),
+        ("x", "192.0.2.1", "x"),
+        ("x", "", ""),
+    ],
+)
+def test_node_cannot_direct_its_removal_at_another_machine(server, state, monkeypatch, name, reported, used):
+    member = members.Member(name="w1", address="192.0.2.1", groups=(), roles=(), host="w1.example")
+    monkeypatch.setattr(members, "read", lambda _: {"w1": member})
+    server.add_node(name, address=reported)
+    assert drain.list_node_members(state)[name].host == used
