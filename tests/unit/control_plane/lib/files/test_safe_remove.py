@@ -127,3 +127,23 @@ def test_safe_remove_deletes_nothing_if_it_cannot_detect_mount_points(
     with pytest.raises(OSError, match="cannot detect mount points"):
         safe_remove.remove_tree(outside_directory)
     assert (outside_directory / "file").exists()
+
+
+def test_files_that_vanish_meanwhile_do_not_stop_the_removal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unlink_twice(name: str, *, dir_fd: int) -> None:
+        for _ in range(2):
+            os.remove(name, dir_fd=dir_fd)
+
+    for name in "ab":
+        (tmp_path / name).touch()
+    monkeypatch.setattr(os, "unlink", unlink_twice)
+    safe_remove.remove_contents(tmp_path)
+    assert not os.listdir(tmp_path)
+
+
+def test_walk_changes_no_permissions(tmp_path: Path) -> None:
+    (tmp_path / "read-only").mkdir(0o500)
+    assert [entry.name for entry in safe_remove.walk(tmp_path)] == ["read-only"]
+    assert (tmp_path / "read-only").stat().st_mode & 0o777 == 0o500

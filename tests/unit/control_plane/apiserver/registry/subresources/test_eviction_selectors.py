@@ -16,6 +16,8 @@ def test_pdb_empty_selector_matches_all_pods_and_null_selector_matches_none(
 ) -> None:
     metadata = {"name": "web", "namespace": "shop"}
     registry: Any = SimpleNamespace(store=FakeStore(), prefix="poddisruptionbudgets")
+    invalid = {"selector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}
+    registry.store.put(registry.prefix, {"metadata": {**metadata, "name": "invalid"}, "spec": invalid})
     registry.store.put(registry.prefix, {"metadata": metadata, "spec": spec})
     pdb = EvictionRegistry(registry, registry)._find_pdb({"metadata": metadata})
     assert (pdb is not None) == applies

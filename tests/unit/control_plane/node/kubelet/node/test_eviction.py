@@ -491,3 +491,58 @@ async def test_disk_eviction_spares_small_pods_while_a_large_pod_is_deleted(
     node.used = {"bystander": {"container/main": DiskUsage(bystander_usage, 1)}}
     node.observations = dict.fromkeys(thresholds, eviction_thresholds.Observation(available, 30 * GIB))
     assert await node.manager.check() == evicted
+
+
+def test_node_reserves_its_hard_eviction_thresholds(tmp_path):
+    node = Node(
+        tmp_path,
+        [],
+        kube_reserved={"memory": "1"},
+        eviction_hard={"memory.available": "10", "nodefs.available": "20", "pid.available": "30"},
+        eviction_soft={"memory.available": "40"},
+        eviction_soft_grace_period={"memory.available": "1m"},
+    )
+    assert node.manager.reserved_resources == {"memory": "11", "ephemeral-storage": "20"}
+
+
+@pytest.mark.parametrize(
+    ("low", "resource", "conditions"),
+    [
+        (
+            ["nodefs.available", "pid.available", "memory.available"],
+            "memory",
+            "DiskPressure PIDPressure MemoryPressure",
+        ),
+        (["nodefs.available", "pid.available"], "pids", "DiskPressure PIDPressure"),
+    ],
+)
+@pytest.mark.parametrize("period", [0, 300])
+async def test_memory_is_reclaimed_first_and_pressure_outlasts_it(
+    tmp_path, low, resource, conditions, period
+):
+    pods = [pod("critical", priority=2 * 10**9), pod("a")]
+    node = Node(
+        tmp_path, pods, eviction_hard=dict.fromkeys(low, "2"), eviction_pressure_transition_period=period
+    )
+    node.observations = dict.fromkeys(low, eviction_thresholds.Observation(1, 10))
+    assert (await node.manager.check(), node.reclaimed) == (["a"], False)
+    assert f"low on resource: {resource}." in node.messages[0]
+    assert node.manager.pressure_conditions == dict.fromkeys(conditions.split(), True)
+    pods.pop()
+    assert await node.manager.check() == []
+    node.observations = {}
+    for seconds, has_pressure in ((299, bool(period)), (1, False)):
+        await node.clock.advance(seconds)
+        await node.manager.check()
+        assert node.manager.pressure_conditions == dict.fromkeys(conditions.split(), has_pressure)
+
+
+def test_signal_that_cannot_be_measured_does_not_hide_the_others():
+    thresholds = eviction_thresholds.parse(
+        dict.fromkeys(("pid.available", "nodefs.inodesFree", "memory.available"), "2"), {}, {}, {}
+    )
+    observations = {
+        "nodefs.inodesFree": eviction_thresholds.Observation(0, 0),
+        "memory.available": eviction_thresholds.Observation(1, 10),
+    }
+    assert eviction_thresholds.thresholds_met(thresholds, observations) == thresholds[2:]

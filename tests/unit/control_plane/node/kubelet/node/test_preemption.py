@@ -52,3 +52,25 @@ def test_preemption_evicts_nothing_if_it_cannot_free_enough() -> None:
     new = pod("new", CRITICAL, cpu="2")
     with pytest.raises(preemption.NoVictims, match="no set of running pods found to reclaim resources"):
         preemption.select_victims(new, ALL, preemption.resource_shortfall(new, ALL, ROOM))
+
+
+@pytest.mark.parametrize(
+    ("priority", "other_priority", "is_preempted"),
+    [(CRITICAL + 1, CRITICAL, True), (CRITICAL, CRITICAL, False), (None, CRITICAL, False), (None, 0, True)],
+)
+def test_critical_pod_is_preempted_only_by_a_higher_priority(priority, other_priority, is_preempted):
+    new, others = pod("new", priority, cpu="2"), [pod("other", other_priority, cpu="1")]
+    shortfall = preemption.resource_shortfall(new, others, ROOM)
+    if is_preempted:
+        assert preemption.select_victims(new, others, shortfall) == others
+    else:
+        with pytest.raises(preemption.NoVictims, match="res: cpu, q: 1000"):
+            preemption.select_victims(new, others, shortfall)
+
+
+@pytest.mark.parametrize(
+    ("name", "allocatable", "missing"), [("a.b/gpu", {}, 0), ("a.b/gpu", {"a.b/gpu": "1"}, 1), ("cpu", {}, 2)]
+)
+def test_extended_resource_is_short_only_if_the_node_offers_it(name, allocatable, missing):
+    shortfall = preemption.resource_shortfall(pod("new", **{name: "2"}), [], {"pods": "1", **allocatable})
+    assert shortfall.get(name, 0) == missing

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -148,3 +149,24 @@ async def test_image_gc_removes_nothing_below_the_threshold_or_without_a_capacit
     monkeypatch.setattr(machine, "disk", lambda _: SimpleNamespace(capacity=capacity, available=available))
     await collector.garbage_collect_images()
     assert runtime.removed_images == []
+
+
+async def test_image_gc_runs_every_five_minutes_and_stops_at_the_low_threshold(monkeypatch):
+    collector, runtime, clock, events = collector_for_full_disk(monkeypatch)
+    runtime.images = [cri.Image(id=name, size=1 << 30) for name in "abc"]
+    collector._on_images_freed = lambda *_: events.clear()
+    task = asyncio.create_task(collector.run())
+    await clock.advance(299)
+    assert not runtime.removed_images
+    await clock.advance(1)
+    task.cancel()
+    assert (runtime.removed_images, events) == (["a", "b"], [])
+
+
+async def test_image_that_is_pulled_again_is_young_again(monkeypatch):
+    collector, runtime, clock, _ = collector_for_full_disk(monkeypatch)
+    for images in ([cri.Image(id="a")], [], [cri.Image(id="a")]):
+        runtime.images = images
+        await collector.delete_unused_images()
+        await clock.advance(3600)
+    assert not runtime.removed_images
