@@ -1,62 +1,89 @@
 """Measures the tests with a seeded sample of cosmic-ray's mutants, in a copy of the checkout.
 
 The mutants are one-line bugs in the code that decides to delete, evict, revert, restore or authorize.
-`make mutate` runs this script in an environment that has cosmic-ray, and the tests in .venv.
+`make mutate` runs this script in an environment that has cosmic-ray, and the tests in .venv, in a sandbox.
 """
 
 from __future__ import annotations
 
 import argparse
+import ast
+import itertools
 import os
 import random
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from cosmic_ray import commands, mutating, work_db
+from cosmic_ray import commands, mutating, plugins, work_db
 from cosmic_ray.work_item import MutationSpec, TestOutcome
 
 ROOT = Path(__file__).resolve().parents[1]
 _API, _KCM = "control_plane/apiserver", "control_plane/controller_manager"
-#: For each area: its modules, and the tests that should notice a bug in them, the quickest first. Code that
-#: deletes files is left out, because a mutant of it could delete anything on this computer.
+_KUBELET, _OPERATIONS = "control_plane/node/kubelet", "kubeforge/operations"
+
+
+def _modules(directory: str, names: str) -> list[str]:
+    return [f"{directory}/{name}.py" for name in names.split()]
+
+
+#: For each area: its modules, and the quick tests that should notice a bug in them.
 AREAS = {
     "authorization": (
-        [f"{_API}/authorization/{name}.py" for name in ("rbac", "rules", "node", "escalation", "union")],
-        [f"tests/unit/{_API}/authorization", f"tests/unit/{_API}", "tests/component/apiserver"],
+        _modules(f"{_API}/authorization", "rbac rules node node_graph escalation union abac"),
+        [f"tests/unit/{_API}/authorization"],
     ),
     "api-deletion": (
-        [f"{_API}/registry/deletion.py", f"{_API}/registry/subresources/eviction.py"],
-        [f"tests/unit/{_API}/registry", "tests/component/apiserver/registry"],
+        _modules(f"{_API}/registry", "deletion subresources/eviction subresources/namespace_deletion"),
+        [
+            f"tests/unit/{_API}/registry/test_registry_decisions.py",
+            f"tests/unit/{_API}/registry/subresources",
+            "tests/component/apiserver/registry",
+        ],
     ),
     "controllers": (
         [
-            *(f"{_KCM}/lifecycle/{name}.py" for name in ("garbage_collector", "pod_gc")),
-            f"{_KCM}/node/taint_eviction.py",
-            f"{_KCM}/workload/statefulset_pvc_retention.py",
+            *_modules(f"{_KCM}/lifecycle", "garbage_collector namespace pod_gc ttl_after_finished"),
+            *_modules(_KCM, "node/taint_eviction workload/statefulset_pvc_retention"),
         ],
-        [f"tests/unit/{_KCM}", "tests/component/controller_manager"],
+        [f"tests/unit/{_KCM}"],
     ),
     "kubelet": (
-        [f"control_plane/node/kubelet/{name}.py" for name in ("eviction_order", "eviction_thresholds")],
-        ["tests/unit/control_plane/node/kubelet/node", "tests/unit/control_plane/node/kubelet"],
+        _modules(_KUBELET, "eviction eviction_order eviction_thresholds node/preemption image_gc"),
+        [f"tests/unit/{_KUBELET}/node", f"tests/unit/{_KUBELET}/runtime/test_gc.py"],
+    ),
+    "preemption": (
+        _modules("control_plane/scheduler", "preemption"),
+        ["tests/unit/control_plane/scheduler"],
+    ),
+    "files": (
+        _modules("control_plane/lib", "files/safe_remove datastore_files/retention"),
+        ["tests/unit/control_plane/lib/files", "tests/unit/control_plane/services/backup"],
     ),
     "restore": (
-        [f"kubeforge/operations/backup/{name}.py" for name in ("restored_objects", "restored_nodes")],
-        ["tests/unit/kubeforge/operations/backup"],
+        _modules(f"{_OPERATIONS}/backup", "restored_objects restored_nodes restored_access"),
+        [f"tests/unit/{_OPERATIONS}/backup"],
     ),
     "removal": (
-        ["kubeforge/operations/membership/removal_plan.py", "kubeforge/stages/addons/pruning.py"],
-        ["tests/unit/kubeforge/operations/membership", "tests/unit/kubeforge/stages/addons"],
+        [
+            *_modules(f"{_OPERATIONS}/membership", "removal_plan quorum_check"),
+            *_modules("kubeforge/workflows/watch", "removal_guard repair_policy"),
+        ],
+        [f"tests/unit/{_OPERATIONS}/membership", "tests/unit/kubeforge/workflows/watch/test_health.py"],
+    ),
+    "pruning": (
+        _modules("kubeforge/stages", "addons/pruning builtin_objects/pruning builtin_objects/drain"),
+        ["tests/unit/kubeforge/stages/addons", "tests/unit/kubeforge/stages/builtin_objects"],
     ),
     "rollback": (
-        [f"kubeforge/operations/upgrade/{name}.py" for name in ("rollback", "kubernetes_rollback")],
-        ["tests/unit/kubeforge/operations/upgrade"],
+        _modules(f"{_OPERATIONS}/upgrade", "rollback kubernetes_rollback wave_outcomes"),
+        [f"tests/unit/{_OPERATIONS}/upgrade"],
     ),
 }
 #: Operators that change a decision. Others mostly hit annotations, or give equivalent code (`==` to `is`).
@@ -65,7 +92,8 @@ _OPERATORS = re.compile(
     r"|ReplaceBreakWithContinue|ReplaceContinueWithBreak"
     r"|ReplaceComparisonOperator_(Eq_NotEq|NotEq_Eq|Is_IsNot|IsNot_Is|Lt_GtE|GtE_Lt|Gt_LtE|LtE_Gt))"
 )
-_SUITE_SECONDS = 3600
+_TEST_SECONDS, _SUITE_SECONDS = 30, 600
+_MAX_BYTES = 2 * 2**30
 
 
 def copy_checkout(target: Path) -> None:
@@ -87,18 +115,53 @@ def mutants_of(area: str) -> Iterator[tuple[str, MutationSpec]]:
             yield area, mutation
 
 
-def pytest_command(area: str) -> list[str]:
-    return [".venv/bin/pytest", "-qx", "--timeout=120", "-m", "tier1", *AREAS[area][1]]
+def is_valid(mutation: MutationSpec) -> bool:
+    """Whether the mutant is Python. `if not name := ...` is not, and would count as caught."""
+    operator = plugins.get_operator(mutation.operator_name)()
+    try:
+        ast.parse(mutating.mutate_code(mutation.module_path.read_text(), operator, mutation.occurrence))
+    except SyntaxError:
+        return False
+    return True
+
+
+def sandbox_command() -> list[str]:
+    """Returns the words before a command that can write only to temporary directories of its own.
+
+    It has no capabilities and no network, sees no other process, and ends with this script.
+    """
+    copy, bytecode = Path.cwd(), Path.cwd() / ".bytecode"
+    bytecode.mkdir(exist_ok=True)
+    words = [
+        *("prlimit", f"--data={_MAX_BYTES}", "bwrap", "--unshare-all", "--die-with-parent", "--new-session"),
+        *("--cap-drop", "ALL", "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc"),
+        *("--remount-ro", "/proc", "--tmpfs", "/run"),
+        *(word for path in ("/tmp", "/var/tmp") for word in ("--size", _MAX_BYTES, "--tmpfs", path)),
+        *("--ro-bind", ROOT, ROOT, "--ro-bind", copy, copy, "--bind", bytecode, bytecode),
+        *("env", "-i", f"PATH={os.environ['PATH']}", "HOME=/tmp", "LANG=C.UTF-8"),
+        "HYPOTHESIS_STORAGE_DIRECTORY=/tmp/hypothesis",
+        f"PYTHONPYCACHEPREFIX={bytecode}",
+        f"PYTHONPATH={copy}",  # .venv would import the original.
+    ]
+    return list(map(str, words))
+
+
+def pytest_command(area: str, *variables: str) -> list[str]:
+    options = ["-qx", "-p", "no:cacheprovider", f"--timeout={_TEST_SECONDS}", "-m", "tier1"]
+    return [*sandbox_command(), *variables, ".venv/bin/pytest", *options, *AREAS[area][1]]
 
 
 def is_caught(area: str, mutation: MutationSpec) -> bool:
     """Runs the area's tests with the mutant, and prints the outcome."""
-    result = mutating.mutate_and_test([mutation], shlex.join(pytest_command(area)), _SUITE_SECONDS)
+    # Cached bytecode of one mutant could pass for the next one's.
+    command = pytest_command(area, "PYTHONDONTWRITEBYTECODE=1")
+    result = mutating.mutate_and_test([mutation], shlex.join(command), _SUITE_SECONDS)
     if result.test_outcome not in (TestOutcome.KILLED, TestOutcome.SURVIVED):
         sys.exit(f"cosmic-ray could not test {mutation}:\n{result.output}")
     caught = result.test_outcome == TestOutcome.KILLED
     place = f"{mutation.module_path}:{mutation.start_pos[0]}"
-    print("caught  " if caught else "SURVIVED", place, mutation.operator_name, flush=True)
+    failed_tests = re.findall(r"^(?:FAILED|ERROR) \S*/(test_[^\s\[]+)", result.output, re.MULTILINE)
+    print("caught  " if caught else "SURVIVED", place, mutation.operator_name, *failed_tests[:1], flush=True)
     if not caught:
         print(*re.findall(r"^[-+] .*", result.diff, re.MULTILINE), sep="\n", flush=True)
     return caught
@@ -110,12 +173,16 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--areas", nargs="+", choices=AREAS, default=list(AREAS))
     options = parser.parse_args()
+    if not shutil.which("bwrap"):
+        sys.exit("A mutant can do anything, so its tests need a sandbox. Install the package bubblewrap.")
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: sys.exit("Interrupted."))  # Removes the copy.
     with tempfile.TemporaryDirectory() as directory:
         copy_checkout(Path(directory))
         os.chdir(directory)
-        os.environ["PYTHONPATH"] = directory  # .venv would import the original.
         mutants = [mutant for area in options.areas for mutant in mutants_of(area)]
-        sample = random.Random(options.seed).sample(mutants, min(options.count, len(mutants)))
+        random.Random(options.seed).shuffle(mutants)
+        sample = list(itertools.islice((mutant for mutant in mutants if is_valid(mutant[1])), options.count))
         for area in sorted({area for area, _ in sample}):
             result = subprocess.run(pytest_command(area), capture_output=True, text=True, check=False)
             if result.returncode:
