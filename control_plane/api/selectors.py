@@ -286,6 +286,14 @@ def from_label_selector(selector: Mapping[str, Any] | None) -> LabelSelector:
     return LabelSelector(tuple(requirements))
 
 
+def from_pdb_selector(selector: Mapping[str, Any] | None) -> LabelSelector:
+    """The selector of a PodDisruptionBudget. An invalid one, which old clusters can have, selects nothing."""
+    try:
+        return from_label_selector(selector)
+    except SelectorError:
+        return NOTHING
+
+
 def from_label_map(labels: Mapping[str, str] | None) -> LabelSelector:
     """The selector of a plain map, as in a Service's `spec.selector`: none and empty select everything."""
     return LabelSelector(tuple(Requirement(key, "=", (value,)) for key, value in (labels or {}).items()))

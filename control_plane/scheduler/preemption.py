@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 
 from control_plane.api.meta import Object, namespace_of
-from control_plane.api.selectors import LabelSelector, from_label_selector
+from control_plane.api.selectors import LabelSelector, from_pdb_selector
 from control_plane.scheduler.filters import FilterResult, View
 from control_plane.scheduler.node_table import rows_of
 from control_plane.scheduler.pod_info import PodInfo, is_preempted
@@ -107,7 +107,7 @@ def parse_pdbs(objects: Sequence[Object]) -> list[PdbState]:
     return [
         PdbState(
             namespace_of(item),
-            from_label_selector((item.get("spec") or {}).get("selector") or None),
+            from_pdb_selector((item.get("spec") or {}).get("selector") or None),
             int((item.get("status") or {}).get("disruptionsAllowed") or 0),
             frozenset((item.get("status") or {}).get("disruptedPods") or ()),
         )

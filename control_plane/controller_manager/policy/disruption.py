@@ -198,7 +198,7 @@ class DisruptionController:
         pdbs = [
             pdb
             for pdb in self._pdb_informer.lister.list(namespace_of(pod))
-            if selectors.from_label_selector(pdb["spec"].get("selector")).matches(labels_of(pod))
+            if selectors.from_pdb_selector(pdb["spec"].get("selector")).matches(labels_of(pod))
         ]
         for pdb in pdbs:
             self._controller.enqueue(key_of(pdb))
@@ -220,7 +220,7 @@ class DisruptionController:
         pdb = self._pdb_informer.lister.get_by_key(key)
         if pdb is None:
             return None
-        selector = selectors.from_label_selector(pdb["spec"].get("selector"))
+        selector = selectors.from_pdb_selector(pdb["spec"].get("selector"))
         pods = [
             pod for pod in self._pod_informer.lister.list(key.namespace) if selector.matches(labels_of(pod))
         ]
@@ -276,7 +276,7 @@ class DisruptionController:
                 "Warning",
                 "UnmanagedPods",
                 "Pods selected by this PodDisruptionBudget (selector: "
-                f"{selectors.from_label_selector(pdb['spec'].get('selector'))}) "
+                f"{selectors.from_pdb_selector(pdb['spec'].get('selector'))}) "
                 "were found to be unmanaged. As a "
                 "result, the status of the PDB cannot be calculated correctly, which may result in undefined "
                 'behavior. To account for these pods please set ".spec.minAvailable" field of the PDB to an '

@@ -256,10 +256,7 @@ class EvictionRegistry(BaseRegistry):
         matches = []
         for entry in self._pdb_registry.store.scan(self._pdb_registry.prefix, meta.namespace_of(pod)):
             pdb = entry.decode()
-            try:
-                selector = selectors.from_label_selector((pdb.get("spec") or {}).get("selector"))
-            except selectors.SelectorError:
-                continue  # An invalid selector matches no pod.
+            selector = selectors.from_pdb_selector((pdb.get("spec") or {}).get("selector"))
             if selector.matches(meta.labels_of(pod)):
                 matches.append(pdb)
         if len(matches) > 1:
