@@ -309,3 +309,19 @@ def test_dry_run_preemption_matches_removing_pods_from_table(
         ]
         for victim in candidate.victims:
             table.add_pod(victim, candidate.node)
+
+
+@pytest.mark.parametrize(
+    ("labels", "changes", "violating"),
+    [
+        (GUARDED, {}, {"b"}),
+        ({}, {}, set()),
+        ({"labels": {"app": "other"}}, {}, set()),
+        (GUARDED, {"metadata": {"namespace": "other"}}, set()),
+        (GUARDED, {"spec": {"selector": {}}}, set()),
+        (GUARDED, {"status": {"disruptedPods": {"a": "now"}}}, set()),
+    ],
+)
+def test_pdb_is_charged_only_for_its_own_undisrupted_pods(labels, changes, violating):
+    pods = [pod(name, 0, **labels) for name in "ab"]
+    assert preemption.pods_violating_pdbs(pods, [make_pdb(1, **changes)]) == violating

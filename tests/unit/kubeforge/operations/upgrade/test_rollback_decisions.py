@@ -8,6 +8,7 @@ from kubeforge import errors
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
 from kubeforge.operations.upgrade import api_usage, kubernetes_rollback, rollback
+from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.bundle import release
 from kubeforge.stages.software import installed, packages, version_skew
 from tests.unit.kubeforge import inventories
@@ -89,3 +90,18 @@ def test_release_with_older_kubernetes_is_checked_for_dropped_data(monkeypatch, 
     monkeypatch.setattr(api_usage, "compatibility_findings", lambda _, __, *versions: [versions])
     planned = rollback.Rollback(now="37", to=target, waves=())
     assert rollback.describe_dropped_data(None, None, planned) == expected
+
+
+def test_rollback_checks_first_and_uncordons_last(monkeypatch):
+    steps = []
+
+    def run_waves(state, planned_waves, change, *_, checks):
+        assert not checks.strict
+        for wave in planned_waves:
+            change(wave)
+
+    monkeypatch.setattr(rollback.converge, "play", lambda *_, log_name, **__: steps.append(log_name))
+    monkeypatch.setattr(rollback.rollout, "run", run_waves)
+    monkeypatch.setattr(rollback.draining, "uncordon_drained_nodes", lambda _: steps.append("uncordon"))
+    rollback.run(None, None, rollback.Rollback(now="2", to="1", waves=(Wave("workers", ("w1",)),)), None)
+    assert steps == ["rollback-check", "rollback-w1", "uncordon"]
