@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import socket
 import ssl
 import sys
@@ -29,6 +30,8 @@ for number in range(12000):
         sender.sendto(bytes(1250), (sys.argv[1], 9))
     time.sleep(max(0, start + number / 100 - time.monotonic()))
 """
+#: A response that takes longer has waited in the queue of `congested`. Only tier 3 has that fault.
+_UNCONGESTED_SECONDS = 0.3
 Fault = Callable[[Network, Machine], contextlib.AbstractContextManager[None]]
 
 
@@ -57,9 +60,10 @@ FAULTS: dict[str, Fault] = {
 
 
 class Client:
-    """Makes requests through the virtual IP, each on a new connection with a timeout of one second."""
+    """Makes requests through the virtual IP, each on a new connection, and counts the timely responses."""
 
-    def __init__(self, network: Network, ca_file: Path) -> None:
+    def __init__(self, network: Network, ca_file: Path, limit: float) -> None:
+        self._limit = limit
         self.successes: list[float] = []
         self.stopped = threading.Event()
         self._network, self._context = network, ssl.create_default_context(cafile=ca_file)
@@ -67,15 +71,18 @@ class Client:
     def run(self) -> None:
         with netns.enter_namespace(self._network.client.space):
             while not self.stopped.wait(0.1):
-                with (
-                    contextlib.suppress(OSError),
-                    socket.create_connection((self._network.virtual_ip, 6443), 1) as connection,
-                    self._context.wrap_socket(connection, server_hostname="kubernetes") as stream,
-                ):
-                    started = time.monotonic()
-                    stream.sendall(b"GET /readyz HTTP/1.1\r\n\r\n")
-                    if b" 200 " in stream.recv(1024) and time.monotonic() - started < 0.3:
-                        self.successes.append(time.monotonic())
+                with contextlib.suppress(OSError):
+                    self._request()
+
+    def _request(self) -> None:
+        # The kernel accepts a connection at once, but HAProxy and the server may have to wait for a CPU.
+        with socket.create_connection((self._network.virtual_ip, 6443), 1) as connection:
+            connection.settimeout(10 if self._limit == math.inf else 1)
+            with self._context.wrap_socket(connection, server_hostname="kubernetes") as stream:
+                started = time.monotonic()
+                stream.sendall(b"GET /readyz HTTP/1.1\r\n\r\n")
+                if b" 200 " in stream.recv(1024) and time.monotonic() - started < self._limit:
+                    self.successes.append(time.monotonic())
 
     def wait_for(self, count: int) -> None:
         goal = len(self.successes) + count
@@ -83,10 +90,11 @@ class Client:
 
 
 @contextlib.contextmanager
-def started(directory: Path, count: int) -> Iterator[tuple[Network, Client]]:
+def started(directory: Path, count: int, *, has_congestion: bool) -> Iterator[tuple[Network, Client]]:
+    limit = _UNCONGESTED_SECONDS if has_congestion else math.inf
     with running_network(directory, count) as network:
         network.wait_for_holder(network.machines[0])
-        client = Client(network, directory / "kubernetes-ca.crt")
+        client = Client(network, directory / "kubernetes-ca.crt", limit)
         thread = threading.Thread(target=client.run)
         thread.start()
         try:
@@ -109,7 +117,7 @@ def started(directory: Path, count: int) -> Iterator[tuple[Network, Client]]:
     ],
 )
 def test_virtual_ip_leaves_a_holder_that_clients_cannot_use(tmp_path: Path, fault: str, count: int) -> None:
-    with started(tmp_path, count) as (network, client):
+    with started(tmp_path, count, has_congestion=fault == "congested") as (network, client):
         first, *others = network.machines
         client.successes[:] = [time.monotonic()]
         with FAULTS[fault](network, first):
@@ -118,13 +126,13 @@ def test_virtual_ip_leaves_a_holder_that_clients_cannot_use(tmp_path: Path, faul
             client.wait_for(60)
             assert "MASTER" not in first.vrrp_states()[states:]
         gap = max(later - earlier for earlier, later in itertools.pairwise(client.successes))
-        print(f"{fault}, {count} load balancers: the longest gap between fast requests was {gap:.1f} s")
+        print(f"{fault}, {count} load balancers: the longest gap between responses was {gap:.1f} s")
 
 
 @pytest.mark.tier3
 @pytest.mark.parametrize("count", [3, 2])
 def test_fault_of_another_machine_does_not_move_the_virtual_ip(tmp_path: Path, count: int) -> None:
-    with started(tmp_path, count) as (network, client):
+    with started(tmp_path, count, has_congestion=True) as (network, client):
         first, second, *_ = network.machines
         states = first.vrrp_states()
         for name, fault in FAULTS.items():
