@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from control_plane.api import meta
@@ -144,3 +146,11 @@ async def test_namespace_stays_while_it_has_any_finalizer(api, is_finalized, own
         assert stored["status"]["phase"] == "Terminating"
         await api.patch("namespaces", "n", {"metadata": {"finalizers": None}}, "")
         assert await api.exists("namespaces", "n", "") != is_finalized
+
+
+async def test_denied_eviction_is_not_retried(api, monkeypatch):
+    await add_pod(api)
+    await add_pdb(api, EXACT)
+    update = mock.Mock(wraps=api.store.update)
+    monkeypatch.setattr(api.store, "update", update)
+    assert (await evict(api), update.call_count) == ((429, False), 1)

@@ -332,3 +332,26 @@ async def test_namespace_keeps_its_other_objects_until_its_pods_are_gone():
 def test_namespace_deletion_covers_only_namespaced_stored_resources():
     names = {resource.resource for resource in namespace.namespaced_resources()}
     assert {"pods", "secrets"} <= names and not names & {"nodes", "bindings", "localsubjectaccessreviews"}
+
+
+@pytest.mark.parametrize(
+    ("taints", "pod_fields", "is_evicted"),
+    [
+        ([UNREACHABLE], {}, False),
+        ([UNREACHABLE, "a"], {}, True),
+        (["a"], {"deleting": True}, True),
+        (["a"], {"status": {"conditions": [{"type": "DisruptionTarget", "status": "True"}]}}, True),
+        (
+            ["a"],
+            {"deleting": True, "status": {"conditions": [{"type": "DisruptionTarget", "status": "True"}]}},
+            False,
+        ),
+    ],
+)
+async def test_only_recovered_nodes_and_evicted_pods_are_spared(taints, pod_fields, is_evicted):
+    world = World()
+    world.store(NODES, node("True", *taints))
+    world.store(PODS, builders.pod("p", "ns", nodeName="n", **pod_fields))
+    requests = fail_first(world, "", None)
+    async with world.running(taint_eviction.TaintEvictionController):
+        assert ("patch pods" in requests) == is_evicted

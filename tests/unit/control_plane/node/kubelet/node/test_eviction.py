@@ -546,3 +546,22 @@ def test_signal_that_cannot_be_measured_does_not_hide_the_others():
         "memory.available": eviction_thresholds.Observation(1, 10),
     }
     assert eviction_thresholds.thresholds_met(thresholds, observations) == thresholds[2:]
+
+
+def test_only_the_hard_memory_threshold_applies_to_allocatable_memory():
+    hard, soft = {"memory.available": "1", "pid.available": "2"}, {"memory.available": "3"}
+    thresholds = eviction_thresholds.parse(hard, soft, {"memory.available": "1m"}, {})
+    assert [item.amount for item in eviction_thresholds.allocatable_memory_thresholds(thresholds)] == [1]
+
+
+@pytest.mark.parametrize(("image_fs", "is_dedicated"), [("", False), ("/proc", True)])
+async def test_storage_limits_depend_on_whether_images_have_their_own_disk(
+    tmp_path, monkeypatch, image_fs, is_dedicated
+):
+    calls = []
+    monkeypatch.setattr(
+        eviction, "storage_violation", lambda *_, dedicated_image_fs: calls.append(dedicated_image_fs)
+    )
+    pods = [pod("unlimited"), builders.pod(uid="p", limits={"ephemeral-storage": "1"})]
+    assert await Node(tmp_path, pods, image_fs=image_fs).manager.check() == []
+    assert calls == [is_dedicated]
