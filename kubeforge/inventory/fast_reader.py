@@ -22,7 +22,6 @@ from kubeforge.paths import expand_home
 
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HOST = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-_TEMPLATE = re.compile(r"{[{%#]")
 _TAGS = {f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "map", "seq")}
 _HARMLESS_SETTINGS = {
     "collections_path",
@@ -194,7 +193,7 @@ def _configured() -> bool:
 
 def _check_plain_yaml(node: yaml.Node) -> None:
     """Raise _NotPlain for YAML that Ansible interprets in its own way."""
-    if node.tag not in _TAGS or (isinstance(node, yaml.ScalarNode) and _TEMPLATE.search(node.value)):
+    if node.tag not in _TAGS or (isinstance(node, yaml.ScalarNode) and text.is_template(node.value)):
         raise _NeedsAnsible
     if isinstance(node, yaml.MappingNode):
         keys = [key.value for key, _ in node.value]

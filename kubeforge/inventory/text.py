@@ -34,6 +34,13 @@ _CURLY_QUOTED = re.compile(
 _LATIN_COMMENT = re.compile(rb"^[ \t]*[#;].*[\x80-\xff].*$", re.MULTILINE)
 _ASCII_QUOTED = re.compile(r"""("(?:[^"\\]|\\.)*"|'[^']*')""")
 _BLOCK_SCALAR_START = re.compile(r"(?:^|[:\-]\s+)(?:![^\s]+\s+)?[|>][-+0-9]*\s*(?:#.*)?$")
+_TEMPLATE = re.compile(r"{[{%#]|^#jinja2:")
+"""Jinja's delimiters, and the header with which a text chooses other ones."""
+
+
+def is_template(value: str) -> bool:
+    """Return whether Ansible would evaluate this text."""
+    return bool(_TEMPLATE.search(value))
 
 
 def to_utf8(data: bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Collection, Mapping
 from typing import Any
@@ -10,6 +11,7 @@ import msgspec
 import yaml
 
 from kubeforge.inventory.importers.tracking import TrackedValue, is_empty
+from kubeforge.inventory.text import is_template
 
 Settings = dict[str, Any]
 PROXY_MODES = ("nftables", "iptables", "ipvs")
@@ -79,7 +81,7 @@ class Imported(msgspec.Struct, kw_only=True):
         settings = name | {"software": {"source": "upstream"}} | self.settings
         content = {"children": children, "vars": {**self.variables, "kubeforge": settings}}
         body = yaml.dump(
-            {"all": _escape_templates(content)},
+            {"all": escape_templates(content)},
             sort_keys=False,
             default_flow_style=None,
             width=110,
@@ -88,15 +90,17 @@ class Imported(msgspec.Struct, kw_only=True):
         return "\n".join([*lines, body])
 
 
-def _escape_templates(value: Any) -> Any:
+def escape_templates(value: Any) -> Any:
     """Keep Ansible from evaluating imported text, such as the templates in a chart's values."""
     if isinstance(value, dict):
-        return {key: _escape_templates(item) for key, item in value.items()}
+        return {key: escape_templates(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_escape_templates(item) for item in value]
-    if isinstance(value, str) and any(marker in value for marker in ("{{", "{%", "{#")):
-        return value.replace("{", "{{ '{' }}") if "endraw" in value else f"{{% raw %}}{value}{{% endraw %}}"
-    return value
+        return [escape_templates(item) for item in value]
+    if not (isinstance(value, str) and is_template(value)):
+        return value
+    if "endraw" in value:
+        return re.sub(r"{|^#", r"{{ '\g<0>' }}", value)
+    return f"{{% raw %}}{value}{{% endraw %}}"
 
 
 def set_nested_value(settings: Settings, path: str, value: Any) -> None:

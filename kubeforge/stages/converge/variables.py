@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 from collections.abc import Mapping
 from typing import Any
@@ -36,6 +35,7 @@ from kubeforge.inventory import (
 )
 from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory.features import table as features
+from kubeforge.inventory.text import is_template
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import backups, clouds, firewall, http_proxy, pod_networks
@@ -126,7 +126,7 @@ def _mark_unsafe_text(value: Any, *, is_text: bool = False) -> Any:
         }
     if isinstance(value, list):
         return [_mark_unsafe_text(item, is_text=is_text) for item in value]
-    return _UnsafeText(value) if is_text and isinstance(value, str) and re.search(r"{[{%#]", value) else value
+    return _UnsafeText(value) if is_text and isinstance(value, str) and is_template(value) else value
 
 
 def dump_yaml(data: Mapping[str, Any]) -> str:

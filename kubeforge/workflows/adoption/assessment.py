@@ -13,9 +13,10 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane.api import meta
+from control_plane.api import meta, node_addresses
 from kubeforge.config import families, schema, software, upstream
 from kubeforge.inventory import connection, model
+from kubeforge.inventory.importers.result import escape_templates
 from kubeforge.stages.software import version_skew
 from kubeforge.stages.verify import stage as verify
 from kubeforge.workflows.adoption import control_plane, keys, machines, nodes, objects
@@ -63,11 +64,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
 
 def internal_addresses(node: meta.Object) -> list[str]:
     """Return a node's first internal address of each IP family."""
-    by_family: dict[bool, str] = {}
-    for entry in node["status"].get("addresses") or ():
-        if entry["type"] == "InternalIP":
-            by_family.setdefault(":" in entry["address"], entry["address"])
-    return list(by_family.values())
+    return list(node_addresses.internal_ips(node))
 
 
 def assess_cluster(
@@ -82,6 +79,7 @@ def assess_cluster(
     servers = [machine_survey for machine_survey in surveys if control_plane.API in machine_survey.programs]
     keeps_upstream = upstream_path is not None
     _check_machines(surveys, by_name, findings, keeps_upstream=keeps_upstream)
+    _check_etcd_on_workers(surveys, by_name, findings)
     if not keeps_upstream:
         _check_api_objects(cluster, findings)
     converted_settings, files = control_plane.convert_to_settings(surveys, findings)
@@ -237,6 +235,32 @@ def _check_machines(
                 findings.notes.add(f"the static pod in {manifest} stays, and restarts once", name)
 
 
+def _check_etcd_on_workers(
+    surveys: Sequence[machines.Survey], by_name: dict[str, meta.Object], findings: Findings
+) -> None:
+    """An etcd machine gets a key for all data, so a worker's own word is not enough.
+
+    A machine that claims to run the control plane has to show the service account key.
+    """
+    servers = [
+        survey.programs[control_plane.API] for survey in surveys if control_plane.API in survey.programs
+    ]
+    endpoints = ",".join(value for server in servers for value in server.flags.get("etcd-servers", ()))
+    for survey in surveys:
+        machine, programs = survey.machine, survey.programs
+        is_worker = machine.name in by_name and control_plane.API not in programs
+        if (
+            is_worker
+            and "etcd" in programs
+            and f"//{families.bracket_ipv6(machine.address)}:" not in endpoints
+        ):
+            text = (
+                "this worker runs an etcd whose address is not in the API server's --etcd-servers; add the "
+                "address if it is a member, and otherwise stop that etcd"
+            )
+            findings.blockers.add(text, machine.name)
+
+
 def _check_api_objects(cluster: objects.Objects, findings: Findings) -> None:
     for resource in cluster.unserved:
         findings.blockers.add(f"KubeForge does not serve {resource}; stop using it, and turn it off")
@@ -307,7 +331,8 @@ def _render_inventory(
     children = {group: {"hosts": hosts} for group, hosts in groups.items() if hosts}
     content = {"all": {"vars": {"kubeforge": settings, "kubelet": common_settings}, "children": children}}
     header = "# Written by `kubeforge adopt --plan`. See docs/adopt.md for what you can change, and when.\n"
-    return header + yaml.safe_dump(msgspec.to_builtins(content), sort_keys=False, width=110)
+    # The machines have chosen this text, and a template could run a program on the admin host.
+    return header + yaml.safe_dump(escape_templates(msgspec.to_builtins(content)), sort_keys=False, width=110)
 
 
 def unsafe_inventory_differences(

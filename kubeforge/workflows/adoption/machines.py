@@ -96,7 +96,15 @@ def survey_machine(machine: model.Machine, known_hosts: Path) -> Survey:
 
 
 def read(machine: model.Machine, shell: Shell) -> Survey:
-    """Read one machine through `shell`, which runs a script as root."""
+    """Read one machine through `shell`, which runs a script as root. Raises: errors.MachineError."""
+    try:
+        return _read_survey(machine, shell)
+    except (ValueError, AttributeError, RecursionError) as error:
+        problem = f"{machine.name}: the configuration of its components cannot be read: {error}"
+        raise errors.MachineError([problem], hint="repair the machine, or remove its node") from error
+
+
+def _read_survey(machine: model.Machine, shell: Shell) -> Survey:
     files = _read_files(shell, [f"{MANIFESTS}/*", ADMIN_KUBECONFIG])
     kubeconfig, programs = files.pop(ADMIN_KUBECONFIG, b""), {}
     for name in ("etcd", *upstream.CONTROL_PLANE):

@@ -36,3 +36,8 @@ def test_ansible_does_not_evaluate_braces_in_a_flag(tmp_path: Path) -> None:
         variables.build_ansible_inventory(inventory, states.ClusterState(tmp_path), {})
     )
     assert "name: !unsafe '{{ 1 + 1 }}'" in text
+
+
+def test_ansible_does_not_evaluate_text_that_chooses_its_own_delimiters() -> None:
+    text = "#jinja2:variable_start_string:'<<',variable_end_string:'>>'\n<< 1 + 1 >>"
+    assert "!unsafe" in variables.dump_yaml({"kubeforge_kubelet_config": {"volumePluginDir": text}})

@@ -11,6 +11,7 @@ import yaml
 from msgspec.structs import replace
 
 from control_plane.lib.tls import certificates
+from kubeforge import errors
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import encryption, rotation
 from kubeforge.stages.pki import stage as pki
@@ -494,3 +495,55 @@ def test_cluster_in_the_middle_of_an_upgrade_cannot_keep_its_version(read_static
     survey.programs["kubelet"] = read_static_pods(version="1.33.4").programs["kubelet"]
     (blocker,) = assessment.assess_cluster([survey], objects.Objects(nodes=(NODE,)), "").blockers
     assert "1.33 and 1.34; finish its upgrade" in blocker
+
+
+def assess_worker_programs(server, *programs):
+    machine = model.Machine(name="w1", address="192.0.2.21", groups=(), variables={})
+    worker = machines.Survey(
+        machine=machine, programs={"kubelet": server.programs["kubelet"], **dict(programs)}
+    )
+    status = NODE["status"] | {"addresses": [{"type": "InternalIP", "address": machine.address}]}
+    node = NODE | {"metadata": {"name": "w1"}, "status": status}
+    return assessment.assess_cluster((server, worker), objects.Objects(nodes=(NODE, node)))
+
+
+JINJA_HEADER = "#jinja2:variable_start_string:'<<',variable_end_string:'>>'\n"
+
+
+@pytest.mark.parametrize("form", ["{{ %s }}", JINJA_HEADER + "<< %s >>", JINJA_HEADER + "<< %s >> endraw"])
+def test_worker_configuration_is_not_evaluated_as_a_template(read_static_pods, tmp_path, form):
+    server, template = read_static_pods(), form % f"lookup('pipe', 'touch {tmp_path}/ran')"
+    config = yaml.safe_dump({"volumePluginDir": template}).encode()
+    kubelet = replace(server.programs["kubelet"], files={"/config": config})
+    derived, _ = inspection.inventory_problems(
+        assess_worker_programs(server, ("kubelet", kubelet)), None, tmp_path
+    )
+    assert not (tmp_path / "ran").exists()
+    assert derived.find_machine("w1").kubelet.config == {"volumePluginDir": template}
+
+
+@pytest.mark.parametrize(("server_address", "is_member"), [(ADDRESS, False), ("192.0.2.21", True)])
+def test_worker_is_an_etcd_member_only_if_an_api_server_uses_it(read_static_pods, server_address, is_member):
+    server = read_static_pods(f"--etcd-servers=https://{server_address}:2379")
+    etcd = server.programs["etcd"]
+    etcd = replace(etcd, flags=etcd.flags | {"initial-advertise-peer-urls": ["https://192.0.2.21:2380"]})
+    lines = assess_worker_programs(server, ("etcd", etcd)).blockers
+    assert [("w1" in line, "--etcd-servers" in line) for line in lines] == (
+        [] if is_member else [(True, True)]
+    )
+
+
+@pytest.mark.parametrize("output", ["a", "YQ==", "/w==\n/w==\n"])
+@pytest.mark.parametrize("script_text", ["for file in", "systemctl"])
+def test_malformed_survey_names_the_machine(output, script_text):
+    machine = model.Machine(name="w1", address="192.0.2.21", groups=(), variables={})
+    try:
+        machines.read(machine, lambda script: output if script_text in script else "")
+    except errors.MachineError as error:
+        assert "w1" in error.message
+
+
+@pytest.mark.parametrize("address", ["-oOption=value", "host.test", "fd00::1%text", ""])
+def test_internal_address_must_be_an_ip_address(address):
+    addresses = [{"type": "InternalIP", "address": text} for text in (address, ADDRESS)]
+    assert assessment.internal_addresses({"status": {"addresses": addresses}}) == [ADDRESS]
