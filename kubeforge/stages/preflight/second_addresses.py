@@ -11,7 +11,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping
 
 from kubeforge.inventory import members, model
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import facts, trust
 
 
 def choose(machine: model.Machine, found: facts.Facts, recorded: Mapping[str, members.Member]) -> str:
@@ -36,7 +36,8 @@ def find_problems(
     machines = [machine for machine in inventory.machines if machine.name in facts_by_name]
     chosen = {machine.name: choose(machine, facts_by_name[machine.name], recorded) for machine in machines}
     uses = collections.Counter([*chosen.values(), *(machine.address for machine in inventory.machines)])
-    uses.update((str(settings.api.vip or ""), settings.api.host, *settings.api.extra_sans))
+    uses[str(settings.api.vip or "")] += 1
+    api_addresses = (settings.api.host, *settings.api.extra_sans)
     for machine in machines:
         address, found = chosen[machine.name], facts_by_name[machine.name]
         if machine.second or not address:
@@ -48,5 +49,8 @@ def find_problems(
             continue
         parsed = ipaddress.ip_address(address)
         is_virtual = parsed in settings.pod_cidr or parsed in settings.service_cidr
-        if uses[address] > 1 or is_virtual or parsed.is_loopback or parsed.is_unspecified:
+        is_taken = uses[address] > 1 or (
+            address in api_addresses and trust.only_workers(inventory, [machine.name])
+        )
+        if is_taken or is_virtual or parsed.is_loopback or parsed.is_unspecified:
             yield f"{machine.name}: it reports the second address {address}, which has another use; {remedy}"

@@ -81,3 +81,10 @@ def test_second_address_changes_only_with_the_inventory_or_a_recreated_machine(t
     assert not list(second_addresses.find_problems(inventory, found, members.read(state)))
     updated = checks.with_second_addresses(inventory, found, members.read(state))
     assert updated.find_machine("w1").second == "fd79::99"
+
+
+def test_only_workers_cannot_report_an_address_that_clients_use_for_the_api(tmp_path):
+    found = {"cp1": facts_of("cp1", second="fd79::11"), "w1": facts_of("w1", second="fd79::21")}
+    inventory = inventory_with(tmp_path, api={"extra_sans": ["fd79::11", "fd79::21"]}, **DUAL_STACK)
+    (problem,) = second_addresses.find_problems(inventory, found, {})
+    assert problem.startswith("w1: it reports the second address fd79::21, which has another use")
