@@ -43,6 +43,8 @@ _OWN_LEASES: Final = frozenset(
 _NODES: Final = "/registry/minions/"
 _CREDENTIAL: Final = "kubeforge.io/credential"
 """The label on records of user tokens, which the old cluster signed."""
+_CA_BUNDLE_PARENTS: Final = frozenset({"spec", "conversion", "webhook", "webhooks", "clientConfig"})
+"""The fields that lead to a `caBundle`. A CRD's schema may use that name for anything."""
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -299,12 +301,10 @@ class _Adapter:
 
     def _with_updated_ca_bundles(self, value: Any) -> Any:
         if isinstance(value, dict):
-            return {
-                name: self._add_new_ca_to_bundle(item)
-                if name == "caBundle" and item
-                else self._with_updated_ca_bundles(item)
-                for name, item in value.items()
-            }
+            if bundle := value.get("caBundle"):
+                return value | {"caBundle": self._add_new_ca_to_bundle(bundle)}
+            parents = value.keys() & _CA_BUNDLE_PARENTS
+            return value | {name: self._with_updated_ca_bundles(value[name]) for name in parents}
         return [self._with_updated_ca_bundles(item) for item in value] if isinstance(value, list) else value
 
     def _add_new_ca_to_bundle(self, bundle: str) -> str:

@@ -114,6 +114,19 @@ def test_restore_to_new_cluster_replaces_old_ca_everywhere() -> None:
     assert len(adaptation.changes) == 3
 
 
+def test_restore_to_new_cluster_leaves_other_fields_named_ca_bundle_alone() -> None:
+    """cert-manager's CRDs have such a property."""
+    old = base64.b64encode(fake_ca_pem("old").encode()).decode()
+    schema = {"properties": {"caBundle": {"type": "string"}}, "default": {"caBundle": "x"}}
+    versions = [{"name": "v1", "schema": {"openAPIV3Schema": schema}}]
+    key = "apiextensions.k8s.io/customresourcedefinitions/issuers.cert-manager.io"
+    spec = {"versions": versions, "conversion": {"webhook": {"clientConfig": {"caBundle": old}}}}
+    data = [root_ca("old"), stored_entry(key, spec=spec)]
+    restored = changed_object(restored_objects.adapt_backup(data, target_cluster(), NONE), key)["spec"]
+    assert restored["versions"] == versions
+    assert restored["conversion"]["webhook"]["clientConfig"]["caBundle"] != old
+
+
 def test_restore_drops_old_node_state_and_keeps_user_settings() -> None:
     taints = [{"key": "node.kubernetes.io/unreachable"}, {"key": "gpu"}]
     node = {
