@@ -45,12 +45,15 @@ async def check_upgrade(
     helm: helm_commands.Helm,
     addon: sources.Addon,
     record: applied_records.AppliedRecord,
-) -> None:
-    """Check that Helm may upgrade a release. Raises: release_guard.UntrustedRelease."""
+) -> int:
+    """Check that Helm may upgrade a release, and return its highest revision.
+
+    Raises: release_guard.UntrustedRelease.
+    """
     namespace = addon.settings.namespace or "default"
     record = msgspec.structs.replace(record, namespace=namespace)
     try:
-        await release_guard.check(api, discovery, record)
+        return await release_guard.check(api, discovery, record)
     except release_guard.UntrustedRelease as untrusted:
         # One of the chart's own objects may have lost Helm's annotations. Rendering reads no record.
         try:
@@ -58,7 +61,7 @@ async def check_upgrade(
         except helm_commands.HelmError:
             raise untrusted from None
         rendered = {key for _, key, _ in await release_guard.locate(discovery, manifests, namespace)}
-        await release_guard.check(api, discovery, record, rendered=rendered)
+        return await release_guard.check(api, discovery, record, rendered=rendered)
 
 
 async def plan_changes(

@@ -78,8 +78,10 @@ async def check(
     *,
     uninstalls: bool = False,
     rendered: Collection[objects.Key] = (),
-) -> None:
-    """Check the records of the release that `record` describes. `rendered` are the chart's current objects.
+) -> int:
+    """Check the records of the release that `record` describes, and return the highest revision, or 0.
+
+    `rendered` are the chart's current objects.
 
     Raises: UntrustedRelease.
     """
@@ -107,6 +109,7 @@ async def check(
                 raise _untrusted(record, secret, reason)
     except helm_records.Malformed as error:
         raise _untrusted(record, secret, str(error)) from error
+    return newest[False].revision if newest else 0
 
 
 async def _foreign_object(
@@ -125,7 +128,9 @@ async def _foreign_object(
             annotations = meta.annotations_of(live)
             owner = tuple(annotations.get(f"meta.helm.sh/release-{part}") for part in ("name", "namespace"))
             # An uninstall reads the policy from the record, and an upgrade from the live object.
-            if owner != (name, namespace) or (uninstalls and is_kept(live)):
+            if is_kept(live) and not uninstalls:
+                continue
+            if owner != (name, namespace) or is_kept(live):
                 return key
     return None
 

@@ -55,6 +55,13 @@ async def locked(
         await _unlock(api)
 
 
+async def remove_leftover(api: rest.Client) -> None:
+    """Delete the policy of an interrupted run, which blocks users' Helm and the namespace's deletion."""
+    with contextlib.suppress(api_errors.StatusError):
+        await api.get(VALIDATING_ADMISSION_POLICIES, NAME)
+        await _unlock(api)
+
+
 def _policy_spec(namespace: str, labels: dict[str, str], message: str) -> Object:
     rule = {
         "apiGroups": [""],

@@ -133,6 +133,7 @@ class _AddonReconciler:
 
     async def reconcile_all(self, kept: Collection[str] = ()) -> Result:
         records = await notes.read(self._api)
+        await release_lock.remove_leftover(self._api)
         self._owned_keys = {key for record in records.values() for key in record.objects}
         configured_names = {addon.name for addon in self._addons}
         applied_records: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
@@ -271,9 +272,11 @@ class _AddonReconciler:
         if not reason:
             return record
         async with self._lock_release(addon.name, namespace):
-            await dry_run.check_upgrade(self._api, self._discovery_cache, self._helm, addon, record)
+            revision = await dry_run.check_upgrade(
+                self._api, self._discovery_cache, self._helm, addon, record
+            )
             report(f"helm {'upgrade' if revisions else 'install'}: {reason}")
-            return await self._install_release(addon, record, report)
+            return await self._install_release(addon, record, revision, report)
 
     def _lock_release(self, name: str, namespace: str) -> contextlib.AbstractAsyncContextManager[None]:
         return release_lock.locked(
@@ -281,7 +284,11 @@ class _AddonReconciler:
         )
 
     async def _install_release(
-        self, addon: sources.Addon, record: notes.AppliedRecord, report: Callable[[str], None]
+        self,
+        addon: sources.Addon,
+        record: notes.AppliedRecord,
+        old_revision: int,
+        report: Callable[[str], None],
     ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
         record = msgspec.structs.replace(record, unfinished=True, chart=addon.settings.chart.name)
@@ -298,6 +305,7 @@ class _AddonReconciler:
             finally:
                 progress_task.cancel()
         if problem is not None:
+            await self._record_hooks_of_failed_revision(record, namespace, old_revision)
             unready_objects = await waiting.find_unready(
                 self._api, await self._objects_to_watch(addon.name, namespace)
             )
@@ -315,6 +323,17 @@ class _AddonReconciler:
             revision=installed.version,
             uninstall_hooks=tuple(release_guard.uninstall_hooks(installed)),
         )
+
+    async def _record_hooks_of_failed_revision(
+        self, record: notes.AppliedRecord, namespace: str, old_revision: int
+    ) -> None:
+        """Keep the release removable. Under the lock, only Helm can have written a newer revision."""
+        revisions = await release_secrets.list_revisions(self._api, record.name, namespace)
+        if revisions and revisions[0].revision > old_revision:
+            hooks = {*record.uninstall_hooks, *release_guard.uninstall_hooks(revisions[0].record)}
+            await notes.write(
+                self._api, msgspec.structs.replace(record, uninstall_hooks=tuple(sorted(hooks)))
+            )
 
     async def _report_helm_progress(
         self, addon: sources.Addon, namespace: str, report: Callable[[str], None]

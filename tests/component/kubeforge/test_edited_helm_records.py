@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.api.resources import SECRETS
+from control_plane.api.resources import SECRETS, VALIDATING_ADMISSION_POLICIES
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.stages.addons import applied_records, helm_commands, report
+from kubeforge.stages.addons import applied_records, helm_commands, release_lock, report
 from kubeforge.stages.builtin_objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
@@ -151,3 +151,39 @@ def test_objects_of_any_shape_in_a_helm_record_crash_nothing(site: InventoryDire
     edit(site, 1, manifest="\n---\n".join(map(json.dumps, documents)))
     assert "shop: upgrade Release default/shop" in site.plan(SHOP)
     assert call(site, lambda api: report.addon_statuses(api, site.inventory(SHOP)))[-1].name == "shop"
+
+
+def test_release_whose_upgrade_failed_can_be_uninstalled(site: InventoryDirectory) -> None:
+    invalid = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: Invalid_Name}"
+    site.write("chart/templates/all.yaml", ROLE % "shop", HOOK.replace("cleanup", "cleanup-v2"), invalid)
+    with pytest.raises(errors.VerifyError, match="Invalid_Name"):
+        site.up(SHOP)
+    assert site.up()[0] == ["delete Release default/shop"]
+    assert site.get("clusterrole", "cleanup-v2")
+
+
+@pytest.mark.parametrize("site", ["helm-4.3"], indirect=True)
+def test_helm_failure_does_not_approve_the_hooks_of_an_older_record(site: InventoryDirectory) -> None:
+    hook = {"name": "a", "kind": "ClusterRole", "manifest": ROLE % "evil", "events": ["pre-delete"]}
+    edit(site, 1, hooks=[hook])
+    site.write("chart/templates/all.yaml", '{{ fail "broken" }}')
+    with pytest.raises(errors.VerifyError, match="broken"):
+        site.up(SHOP)
+    with pytest.raises(errors.VerifyError, match="shop is skipped"):
+        site.up()
+
+
+def test_kept_object_can_move_to_another_release(site: InventoryDirectory) -> None:
+    annotations = ("helm.sh/resource-policy=keep", "meta.helm.sh/release-name=other")
+    site.run("kubectl", "annotate", "--overwrite", "clusterrole", "shop", *annotations)
+    site.up({**SHOP, "chart": {"name": "./chart", "values": {"role": "renamed"}}})
+    assert site.get("clusterrole", "shop")
+
+
+@pytest.mark.parametrize("site", ["helm-4.3"], indirect=True)
+def test_next_run_deletes_the_lock_of_an_interrupted_one(site: InventoryDirectory) -> None:
+    spec = release_lock._policy_spec("default", {"owner": "helm", "name": "shop"}, "locked")
+    policy = {"metadata": {"name": release_lock.NAME}, "spec": spec}
+    call(site, lambda api: api.create(VALIDATING_ADMISSION_POLICIES, policy))
+    assert site.up(SHOP)[0] == []
+    assert release_lock.NAME not in site.run("kubectl", "get", "validatingadmissionpolicies")
