@@ -355,3 +355,12 @@ async def test_only_recovered_nodes_and_evicted_pods_are_spared(taints, pod_fiel
     requests = fail_first(world, "", None)
     async with world.running(taint_eviction.TaintEvictionController):
         assert ("patch pods" in requests) == is_evicted
+
+
+@pytest.mark.parametrize(("error", "is_logged"), [(not_found("pods", "p"), False), (Unavailable("x"), True)])
+async def test_pod_gc_logs_a_failed_deletion_unless_the_pod_is_gone(caplog, error, is_logged):
+    world = World()
+    world.store(PODS, builders.pod("p", "ns", deleting=True))
+    fail_first(world, "delete pods", error)
+    async with world.running(pod_gc.PodGcController):
+        assert ("could not be deleted" in caplog.text) == is_logged
