@@ -23,8 +23,8 @@ import uvloop
 from control_plane.api import meta, resources
 from control_plane.api.errors import StatusError
 from control_plane.client import config, rest
-from tests import dataset
 from tests.component.apiserver.running_server import Client
+from tests.support import dataset
 
 _OBJECTS = 25
 _PATIENCE = 300.0

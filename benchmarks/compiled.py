@@ -71,7 +71,7 @@ def measure_operations(source: Path) -> dict[str, float]:
     from control_plane.apiserver.registry.validation import pods
     from control_plane.lib.grpc import hpack
     from control_plane.services.cluster_dns import packets
-    from tests import dataset
+    from tests.support import dataset
 
     gc.disable()
     kind, numbers = managed_fields.POD, itertools.count()

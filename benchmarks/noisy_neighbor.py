@@ -1,8 +1,8 @@
 """Whether one user's expensive requests delay another client of a private API server.
 
 The user sends each request of `noisy_requests.py` in a loop, while a second client reads and renews a Lease.
-The server holds the data set of `tests/dataset.py`. The target is no stall over 50 ms, a p99 of the second
-client under 100 ms, and bounded memory.
+The server holds the data set of `tests/support/dataset.py`. The target is no stall over 50 ms, a p99 of
+the second client under 100 ms, and bounded memory.
 
 Each line has the user's status codes and median time; the longest event loop stall in wall and in CPU time,
 as the upper bound of its histogram bucket (0: under 10 ms); the second client's latency; and the server's
@@ -25,8 +25,8 @@ import measure
 import noisy_requests
 import private_server
 
-from tests import dataset
 from tests.component.apiserver.running_server import Client, RunningServer
+from tests.support import dataset
 
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
 STALL_TARGET_MS, P99_TARGET_MS = 50, 100

@@ -25,7 +25,7 @@ from comparison import api, client
 from comparison.client import MERGE, PROTOBUF, Job, Request, get, write
 from comparison.side import Failure
 
-from tests import dataset
+from tests.support import dataset
 
 PODS, WATCHERS = 1000, 10
 

@@ -33,7 +33,7 @@ import measure
 import yaml
 from installers import checkouts
 
-from tests import egress
+from tests.support import egress
 
 _STAGE = re.compile(r"^\[ *[\d.]+s\] (\w+): done in ([\d.]+) s(?:, (.*))?$")
 _PROJECTED_MACHINES = 1000
@@ -130,7 +130,7 @@ def measure_generated_clusters(options: argparse.Namespace, report: measure.Repo
         with temporary_cluster(1) as inventory:
             checkouts.run_kubeforge(source, "up", "-i", str(inventory))
     if options.peers:
-        os.environ["UPSTREAM_BIN"] = str(options.peers.resolve())  # tests.releases reads it on import.
+        os.environ["UPSTREAM_BIN"] = str(options.peers.resolve())  # `releases` reads it on import.
         from installers import side_by_side
 
         side_by_side.compare(sources, options, report)

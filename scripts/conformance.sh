@@ -5,8 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ -z "${CONFORMANCE_KUBECONFIG:-}" ]; then
   inventory=tests/conformance/inventory.yml
-  trap 'kubeforge down -i "$inventory" --yes; python -m tests.egress release "$inventory"' EXIT
-  python -m tests.egress restrict "$inventory"
+  trap 'kubeforge down -i "$inventory" --yes; python -m tests.support.egress release "$inventory"' EXIT
+  python -m tests.support.egress restrict "$inventory"
   kubeforge up -i "$inventory"
   export CONFORMANCE_KUBECONFIG=$PWD/tests/conformance/.kubeforge/conformance/admin.conf
 fi

@@ -21,8 +21,8 @@ from comparison import client
 from comparison.client import APPLY, JSON, MERGE, PROTOBUF, Job, Request, get, write
 from comparison.side import Side, cpu_seconds
 from control_plane.api import protobuf
-from tests import dataset
 from tests.component.apiserver.running_server import RunningServer
+from tests.support import dataset
 
 TITLE, PROGRAM, PEER = "API server", "kube-apiserver", "kube-apiserver"
 NEEDS_ROOT = False

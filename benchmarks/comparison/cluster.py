@@ -12,9 +12,9 @@ import private_server
 
 from comparison import client
 from comparison.side import Failure
-from tests import dataset
 from tests.component.apiserver.running_server import RunningServer
 from tests.component.netns import run
+from tests.support import dataset
 
 NAMESPACE = dataset.NAMESPACES[0]
 PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"

@@ -17,8 +17,8 @@ import private_server
 from comparison import api, client
 from comparison.client import JSON, PROTOBUF, Job, get
 from comparison.side import Side
-from tests import dataset
 from tests.component.apiserver.running_server import RunningServer, wait_ready
+from tests.support import dataset
 
 TITLE, PROGRAM, PEER = "API server", "kube-apiserver", "kube-apiserver"
 NEEDS_ROOT = False

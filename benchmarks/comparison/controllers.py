@@ -8,8 +8,8 @@ from comparison import cluster
 from comparison.api import create_requests, path_of, status_patches
 from comparison.client import MERGE, Job, Send, write
 from comparison.side import Side
-from tests import dataset
 from tests.component.apiserver.running_server import RunningServer
+from tests.support import dataset
 
 TITLE, PROGRAM, PEER = "Controller manager", "kube-controller-manager", "kube-controller-manager"
 NEEDS_ROOT = False

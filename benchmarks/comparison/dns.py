@@ -24,7 +24,7 @@ import private_server
 
 from comparison import cluster
 from comparison.side import Side
-from tests import dataset
+from tests.support import dataset
 
 TITLE, PROGRAM, PEER = "DNS", "cluster-dns", "coredns"
 NEEDS_ROOT = True

@@ -15,8 +15,8 @@ from comparison.api import create_requests, path_of
 from comparison.client import Job, write
 from comparison.dns import build_endpoint_slice, service
 from comparison.side import Side, cpu_seconds
-from tests import dataset
 from tests.component import netns
+from tests.support import dataset
 
 TITLE, PROGRAM, PEER = "kube-proxy", "kube-proxy", "kube-proxy"
 NEEDS_ROOT = True

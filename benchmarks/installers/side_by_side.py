@@ -22,8 +22,8 @@ from installers import checkouts, machine_usage, readiness
 from installers.with_kubeadm import KubeadmInstaller
 from installers.with_kubeforge import KubeForgeInstaller
 from kubeforge.stages.provision.local import podman_containers
-from tests import releases
 from tests.e2e import machines
+from tests.support import releases
 
 Installer = KubeadmInstaller | KubeForgeInstaller
 Figures = dict[str, float]

@@ -18,13 +18,13 @@ import yaml
 
 from control_plane.client import config
 from kubeforge.stages.provision.local import podman_containers
-from tests import layouts
 from tests.chaos.api import Object
 from tests.chaos.checks import SILENCE_LIMIT
 from tests.chaos.disk import Disk
 from tests.chaos.run import FaultKind
 from tests.chaos.workload import wait_until
 from tests.e2e import cluster as e2e
+from tests.support import layouts
 
 _UNITS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "haproxy")
 _EVERYTHING = ('iifname != "lo" drop', 'oifname != "lo" drop')

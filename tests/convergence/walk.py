@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from tests import egress, log_stores
 from tests.convergence import examples, inventories, snapshots, workload
 from tests.convergence.inventories import Row
 from tests.e2e import killing, machines
 from tests.e2e.cluster import REPOSITORY, Cluster
+from tests.support import egress, log_stores
 
 #: How long the controllers and agents get to finish what `up` has started.
 _SETTLE_SECONDS = 40

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from control_plane.lib.tls import certificates
 from kubeforge.stages.bundle import oci
-from tests import host_programs
 from tests.e2e.cluster import Cluster, Object, container, eventually, pod, service, web_server
+from tests.support import host_programs
 
 NAMESPACE = "workload"
 _WEBHOOK_IMAGE = "localhost/kubeforge/webhook:1"

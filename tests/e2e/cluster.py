@@ -26,8 +26,8 @@ from kubeforge.config import families
 from kubeforge.stages.provision import interface, provider_for
 from kubeforge.stages.provision.local import network as local_network
 from kubeforge.stages.provision.local import podman_containers
-from tests import egress
-from tests.waiting import poll_interval
+from tests.support import egress
+from tests.support.waiting import poll_interval
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 IMAGE = "localhost/kubeforge/busybox:1"

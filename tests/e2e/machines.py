@@ -10,8 +10,8 @@ from pathlib import Path
 
 from kubeforge.stages.provision import interface, provider_for
 from kubeforge.stages.provision.local import podman_containers
-from tests import egress
 from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, Object, run
+from tests.support import egress
 
 
 @dataclass(frozen=True)

@@ -7,8 +7,8 @@ import sys
 import pytest
 import yaml
 
-from tests.collection import Project
 from tests.e2e.cluster import REPOSITORY, run
+from tests.support.collection import Project
 
 ADDRESSES = {"e1": "10.90.40.11", "e2": "10.90.40.12", "e3": "10.90.40.13", "lb": "10.90.40.10"}
 GROUPS = {"etcd": ["e1", "e2", "e3"], "control_plane": ["e1"], "load_balancer": ["lb"]}

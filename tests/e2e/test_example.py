@@ -15,7 +15,7 @@ import yaml
 
 from tests.e2e import https
 from tests.e2e.cluster import REPOSITORY, Cluster, eventually
-from tests.registry import Registry
+from tests.support.registry import Registry
 
 EXAMPLE = REPOSITORY / "examples/shop.yaml"
 HOST = "shop.example.com"

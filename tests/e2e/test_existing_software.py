@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge.stages.provision import interface, provider_for
-from tests import egress
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, eventually, idle_pod, kubeforge_command, run
+from tests.support import egress
 
 _ADDRESSES = {"node1": "10.86.0.11", "node2": "10.86.0.12"}
 _NETWORK = "10.86.0.0/24"

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import layouts
 from tests.e2e import machines, node_access
 from tests.e2e.busy import update_settings
 from tests.e2e.cluster import Cluster, apply_e2e_overrides
+from tests.support import layouts
 
 _WITH_REMOVAL = "vip-without-load-balancer"
 _ALLOW_ONE_SESSION = "sed -i '1i MaxSessions 1' /etc/ssh/sshd_config; systemctl try-restart ssh"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests import log_stores
 from tests.e2e.cluster import IMAGE, Cluster, eventually
+from tests.support import log_stores
 
 
 def test_pod_log_lines_reach_loki_once_with_labels(

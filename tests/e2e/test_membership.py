@@ -14,7 +14,6 @@ import pytest
 import yaml
 
 from kubeforge.stages.provision import interface, provider_for
-from tests import egress
 from tests.e2e.cluster import (
     CHEAP_LOGINS,
     ON_THIS_DISK,
@@ -28,6 +27,7 @@ from tests.e2e.cluster import (
     run,
     web_deployment,
 )
+from tests.support import egress
 
 _NAME = "e2e-members"
 _MACHINES = {"cp1": 11, "cp2": 12, "cp3": 13, "w1": 21, "w2": 22}

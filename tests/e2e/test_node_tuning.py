@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.bird import Bird
 from tests.component.kubelet import claim_driver, device_plugin
 from tests.component.netns import Namespaces
 from tests.e2e.cluster import (
@@ -33,6 +32,7 @@ from tests.e2e.cluster import (
     service,
     web_deployment,
 )
+from tests.support.bird import Bird
 
 HERE, ROUTER, WORKER = "10.87.0.1", "10.87.0.2", "10.87.0.21"
 EXTENDER_PORT = 18888

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from kubeforge.config import software
-from tests import releases
 from tests.e2e import busy, machines
 from tests.e2e.cluster import Cluster
 from tests.e2e.restoring import restore_and_expire_watches
+from tests.support import releases
 
 VERSIONS = software.Versions()
 ETCD_3_5 = f"etcd-{software.etcd_versions()[3, 5]}-{releases.ARCH}"

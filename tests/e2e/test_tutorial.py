@@ -7,8 +7,8 @@ import re
 import sys
 from pathlib import Path
 
-from tests import egress
 from tests.e2e.cluster import REPOSITORY, kubeforge_command, run
+from tests.support import egress
 
 
 def test_tutorial_commands_deploy_application_behind_https(tmp_path: Path) -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests import egress
 from tests.e2e import machines
 from tests.e2e.cluster import Cluster, eventually, idle_pod, pod, web_server
+from tests.support import egress
 
 _NETWORK = "10.69.0.0/24"
 _ADDRESSES = {"node1": "10.69.0.11", "node2": "10.69.0.12"}

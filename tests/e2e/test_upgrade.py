@@ -18,7 +18,6 @@ from kubeforge.inventory import load
 from kubeforge.operations.membership import credentials
 from kubeforge.stages.bundle import release
 from kubeforge.state import local as states
-from tests import egress
 from tests.e2e import node_access, power_loss, workload_checks
 from tests.e2e.busy import update_settings
 from tests.e2e.cluster import (
@@ -32,6 +31,7 @@ from tests.e2e.cluster import (
 )
 from tests.e2e.released import RELEASED, install_release
 from tests.e2e.upgrade_traffic import NAMESPACE, TAKES_ALL, database_manifests, run_command_under_traffic
+from tests.support import egress
 
 FIRST, NEWEST = RELEASED[0], RELEASED[-1]
 TOO_SLOW = (4, 7, 8)

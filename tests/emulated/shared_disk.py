@@ -22,7 +22,7 @@ from tests.emulated.writing_node import RUNTIME_SOCKET
 from tests.parity.api_server import ApiServer, api_server
 from tests.parity.implementations import ROOT, Implementation, running_process
 from tests.parity.kubelet.scenarios import container
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 HOST = "192.0.2.10"
 IQN = "iqn.2026-01.test:shared"

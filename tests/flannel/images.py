@@ -10,7 +10,7 @@ import subprocess
 from pathlib import Path
 
 from kubeforge.stages.bundle import oci
-from tests.host_programs import image_file, program_with_libraries, resolve_program
+from tests.support.host_programs import image_file, program_with_libraries, resolve_program
 
 _HERE = Path(__file__).parent
 _FLANNEL = "github.com/flannel-io/flannel"

@@ -13,7 +13,7 @@ from control_plane.apiserver.endpoints import patch_body
 from control_plane.lib.cel import errors as cel_errors
 from control_plane.lib.cel import types
 from control_plane.lib.cel.environment import Environment
-from tests.fuzzing import EXAMPLE
+from tests.support.fuzzing import EXAMPLE
 
 POD = GroupVersionKind("", "v1", "Pod")
 WIDGET = GroupVersionKind("example.com", "v1", "Widget")

@@ -17,7 +17,7 @@ from tests.component.gateway.conftest import ingress_env  # noqa: F401  (a fixtu
 from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
 from tests.component.gateway.objects import condition_states, gateway, route
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _KUBECTL = shutil.which("kubectl") or str(Path(__file__).parents[2] / ".cache/bin/kubectl")
 _CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"

@@ -30,7 +30,7 @@ from tests.parity.api_server import ApiServer, api_server
 from tests.parity.kubelet import node
 from tests.parity.kubelet.runtime import POD_NETWORK, PodRecord, Runtime
 from tests.parity.kubelet.scenarios import NODE, NODE_IP, PROBE_PORT, Scenario
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _STALL = re.compile(r"stalled for [\d.]+ s \(([\d.]+) s of CPU\): (.*)")
 #: Services are idle once they have wanted less than this share of a CPU for longer than any debounce delay.

@@ -25,7 +25,7 @@ import dns.query
 from tests.growth import cases, examples, fields
 from tests.growth.cluster import Cluster, Service, running_cluster
 from tests.parity.kubelet.scenarios import NODE, NODE_IP
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 #: Ten times the items may cost this many times the work, plus the meter's noise.
 WORK_FACTOR = 12

@@ -13,7 +13,7 @@ from kubernetes.client.exceptions import ApiException
 
 from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.running_server import RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _OPERATOR = Path(__file__).with_name("kopf_operator.py")
 

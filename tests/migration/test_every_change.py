@@ -1,6 +1,7 @@
 """One cluster starts on upstream's older binaries, and ends with nothing but its data in common.
 
-It gets Calico's images as test_network_plugin.py does, and upstream's binaries from `tests/releases.py`.
+It gets Calico's images as test_network_plugin.py does, and upstream's binaries from
+`tests/support/releases.py`.
 """
 
 from __future__ import annotations
@@ -9,9 +10,9 @@ import contextlib
 import os
 from pathlib import Path
 
-from tests import releases
 from tests.migration.loaded_cluster import FLAG, PREFIX, running
 from tests.platform_stack.mirror import Mirror
+from tests.support import releases
 
 _MIRROR_PORT = 15000
 

@@ -68,7 +68,7 @@ def create(inventory: model.Inventory, directory: state.ClusterState, target: Pa
 
 def run_egress_action(action: str, inventory: str) -> None:
     """Keep the machines from reaching anything outside this computer, or remove those rules."""
-    command = [sys.executable, "-m", "tests.egress", action, str(Path(inventory).resolve())]
+    command = [sys.executable, "-m", "tests.support.egress", action, str(Path(inventory).resolve())]
     subprocess.run(command, cwd=Path(__file__).resolve().parents[2], check=True)
 
 

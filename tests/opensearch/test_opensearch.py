@@ -18,7 +18,7 @@ import pytest
 from control_plane.node.log_shipper import records
 from control_plane.node.log_shipper.backends import elasticsearch, interface
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 SOURCE = records.Source(namespace="default", pod="web", container="app")
 _NOBODY = 65534

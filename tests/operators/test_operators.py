@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge.testing import assets
-from tests import sessions
+from tests.support import sessions
 
 _HERE = Path(__file__).parent
 _ROOT = _HERE.parents[1]

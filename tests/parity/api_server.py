@@ -16,7 +16,7 @@ import httpx
 from control_plane.lib.tls import certificates
 from tests.parity.implementations import Implementation, running_process
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _LIFETIME = timedelta(days=2)
 _ALGORITHM = "ecdsa-p256"

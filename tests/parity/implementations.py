@@ -2,7 +2,7 @@
 
 | variable | selects |
 | --- | --- |
-| ``UPSTREAM_BIN`` | the directory with upstream's binaries; see ``tests/releases.py`` |
+| ``UPSTREAM_BIN`` | the directory with upstream's binaries; see ``tests/support/releases.py`` |
 | ``PARITY_CHECKOUT`` | a commit or another checkout of KubeForge to test instead of this checkout |
 """
 
@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests import releases
+from tests.support import releases
 
 ROOT = Path(__file__).parents[2]
 _MODULES = {

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from tests import releases
 from tests.parity import differences
+from tests.support import releases
 
 Outcomes = Mapping[str, Any]
 #: Given a scenario's name, upstream's outcome and ours, returns the name of the accepted difference that

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests import releases
 from tests.parity import differences, outcomes
+from tests.support import releases
 
 
 def test_docs_list_exactly_the_accepted_upstream_differences():

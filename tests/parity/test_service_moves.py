@@ -19,8 +19,8 @@ from kubeforge.state import local as states
 from tests.e2e.cluster import service
 from tests.parity.api_server import api_server
 from tests.parity.implementations import Implementation, running_process
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
-from tests.waiting import eventually
 
 KIND = kinds.KINDS["service_cidr"]
 OLD, NEW = "10.96.0.0/16,fd00:96::/112", "172.20.0.0/20,fd00:20::/112"

@@ -2,7 +2,7 @@
 
 import base64
 
-from tests import dataset
+from tests.support import dataset
 
 
 def test_dataset_helm_secrets_total_scaled_size_and_stay_under_one_megabyte():

@@ -27,7 +27,7 @@ from kubeforge.inventory import load
 from kubeforge.inventory.importers import result
 from kubeforge.state.remote import machines
 from kubeforge.workflows.adoption import nodes
-from tests import old_names
+from tests.support import old_names
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 ROOT = Path(__file__).parents[2]

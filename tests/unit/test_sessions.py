@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from tests import sessions, waiting
+from tests.support import sessions, waiting
 
 
 def test_leftover_server_in_own_process_group_is_stopped():

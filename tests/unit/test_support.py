@@ -1,6 +1,7 @@
 """The shared builders and fakes in ``tests/support``."""
 
 import inspect
+from pathlib import Path
 
 from control_plane.node.kubelet.cri.client import RuntimeClient
 from tests.support import builders, certs
@@ -19,3 +20,10 @@ def test_fake_runtime_has_the_signatures_of_the_real_client():
     assert methods
     for name, method in methods:
         assert inspect.signature(method) == inspect.signature(getattr(RuntimeClient, name)), name
+
+
+def test_no_new_helper_module_is_added_at_the_top_of_tests():
+    modules = {file.name for file in Path(__file__).parents[1].glob("*.py")}
+    # pytest loads the first two, and scripts outside the repository import the others by these names.
+    allowed = {"conftest.py", "tiers.py", "ports.py", "sshd.py"}
+    assert modules <= allowed, "Move shared helper modules into tests/support."

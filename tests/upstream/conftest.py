@@ -1,4 +1,4 @@
-"""Upstream's own components against our API server. `tests/releases.py` says where they are.
+"""Upstream's own components against our API server. `tests/support/releases.py` says where they are.
 
 One node of upstream's kubelet on a real containerd, upstream's scheduler and controller manager.
 """
@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from tests import releases
 from tests.component.conftest import etcd, etcd_server, pki  # noqa: F401  (fixtures)
 from tests.component.kubelet.node_machine import Containerd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support import releases
+from tests.support.waiting import eventually
 
 NODE = "upstream"
 #: Upstream's components take no address of loopback for their own.

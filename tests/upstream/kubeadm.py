@@ -15,8 +15,8 @@ import yaml
 from kubeforge.config import software
 from kubeforge.stages.bundle import images
 from kubeforge.stages.provision.local import podman_containers
-from tests import releases
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, run
+from tests.support import releases
 from tests.upstream import kubeadm_images
 
 _CONTAINERD = f"""version = 2

@@ -14,7 +14,7 @@ import msgspec
 from kubeforge.config import software
 from kubeforge.stages.bundle import cache, images, oci
 from kubeforge.stages.software import downloads
-from tests import releases
+from tests.support import releases
 
 REPOSITORY = "localhost/upstream"
 _STORE = cache.Cache(cache.default_root())

@@ -9,9 +9,9 @@ import yaml
 
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
-from tests import releases
 from tests.parity.api_server import ApiServer, api_server
 from tests.parity.implementations import Implementation
+from tests.support import releases
 
 
 @dataclass

@@ -16,7 +16,6 @@ import pytest
 import yaml
 
 from control_plane.lib.tls import certificates
-from tests import releases
 from tests.e2e import busy, machines
 from tests.e2e.cluster import (
     CHEAP_LOGINS,
@@ -29,6 +28,7 @@ from tests.e2e.cluster import (
     service,
 )
 from tests.e2e.upgrade_traffic import NAMESPACE
+from tests.support import releases
 from tests.upstream.kubeadm import Kubeadm
 
 HOST = "10.74.0.1"

@@ -15,9 +15,9 @@ from kubeforge.config import software
 from kubeforge.operations.upgrade import api_clients_program, api_usage, probes
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.stages.software import api_history
-from tests import releases
+from tests.support import releases
+from tests.support.waiting import eventually
 from tests.upstream.loopback import loopback_cluster
-from tests.waiting import eventually
 
 _ADMISSION = "admissionregistration.k8s.io"
 _GATES = "DynamicResourceAllocation=true,VolumeAttributesClass=true,MutatingAdmissionPolicy=true"

@@ -13,13 +13,12 @@ from control_plane.api.node_storage import DRIVER
 from kubeforge import errors
 from kubeforge.operations import users
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from tests import releases
 from tests.e2e.cluster import kubectl_path
 from tests.parity.implementations import running_process
 from tests.ports import free_port
-from tests.support import certs
+from tests.support import certs, releases
+from tests.support.waiting import eventually
 from tests.upstream.loopback import loopback_cluster
-from tests.waiting import eventually
 
 _CSRS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _PVCS = "/api/v1/namespaces/default/persistentvolumeclaims"

@@ -8,7 +8,6 @@ import re
 
 import pytest
 
-from tests import releases
 from tests.e2e import busy
 from tests.e2e.cluster import (
     Cluster,
@@ -20,6 +19,7 @@ from tests.e2e.cluster import (
     workload,
 )
 from tests.e2e.upgrade_traffic import NAMESPACE, running_containers
+from tests.support import releases
 
 _COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy")
 

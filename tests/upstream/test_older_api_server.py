@@ -10,10 +10,10 @@ import pytest
 from control_plane.api import scheme
 from control_plane.client import informer
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from tests import releases
 from tests.parity.implementations import running_process
+from tests.support import releases
+from tests.support.waiting import eventually
 from tests.upstream.loopback import loopback_cluster
-from tests.waiting import eventually
 
 _NAMESPACE = "/api/v1/namespaces/test"
 

@@ -1,8 +1,8 @@
 """A rehearsal of the data that upstream's API server and controller manager wrote."""
 
 from kubeforge.operations.rehearsal import report
-from tests import rehearsals
 from tests.parity import implementations
+from tests.support import rehearsals
 
 
 def test_rehearsal_of_healthy_upstream_cluster_finds_nothing_destructive(tmp_path):

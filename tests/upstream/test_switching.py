@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests import releases
 from tests.e2e import busy
 from tests.e2e.cluster import Cluster
+from tests.support import releases
 
 
 @pytest.fixture(scope="module")

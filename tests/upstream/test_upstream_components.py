@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kubeforge.stages.bundle import images
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _DEPLOYMENT = f"""
 apiVersion: v1

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge.stages.provision.libvirt.virsh import Virsh
-from tests import hypervisor
+from tests.support import hypervisor
 from tests.vm import machine
 
 

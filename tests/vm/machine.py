@@ -18,8 +18,8 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.libvirt import model
 from kubeforge.stages.provision.libvirt.virsh import Virsh
 from kubeforge.state import local as states
-from tests import egress
 from tests.e2e.cluster import CHEAP_LOGINS, Cluster, Object, eventually, kubeforge_command, run
+from tests.support import egress
 from tests.vm import cloud_image
 
 NODE = "cp1"

@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 
 from kubeforge.stages.provision.local import host_kernel, image, keys, network, provider
-from tests import egress
 from tests.e2e.cluster import eventually, run
+from tests.support import egress
 from tests.vm.machine import SLOW
 
 _CACHE = Path(__file__).parents[2] / ".cache/vm"

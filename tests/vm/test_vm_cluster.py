@@ -14,8 +14,8 @@ import yaml
 
 from kubeforge.config.software import Versions
 from kubeforge.stages.provision.libvirt.virsh import Virsh
-from tests import releases
 from tests.e2e.cluster import Cluster, Object, container, eventually, idle_pod, pod, service, web_deployment
+from tests.support import releases
 from tests.vm import machine
 from tests.vm.machine import NODE, SLOW, VmCluster
 

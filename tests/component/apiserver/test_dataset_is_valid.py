@@ -1,6 +1,6 @@
 """The API server accepts every kind of object in the realistic data set as it is generated."""
 
-from tests import dataset
+from tests.support import dataset
 
 
 def test_realistic_data_set_loads_and_pods_keep_managed_fields(launch):

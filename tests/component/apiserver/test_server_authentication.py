@@ -19,7 +19,7 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 
 from tests.component.apiserver.access_webhook import AccessWebhook
 from tests.component.apiserver.running_server import Launcher, RunningServer, write_key
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 WHO_AM_I = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 TOKEN_REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"

@@ -12,7 +12,7 @@ import yaml
 
 from tests.component.apiserver.access_webhook import AccessWebhook
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 SAR = "/apis/authorization.k8s.io/v1/subjectaccessreviews"
 

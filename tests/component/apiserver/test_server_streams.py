@@ -18,7 +18,7 @@ import pytest
 from tests.component.apiserver.fake_kubelet import FakeKubelet
 from tests.component.apiserver.kubectl_command import kubectl
 from tests.component.apiserver.running_server import RunningServer, find_kubectl
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def test_pod_logs_and_kubelet_errors_are_proxied(

@@ -21,7 +21,7 @@ from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from tests.component.cloud_controller_manager.aws_world import CLUSTER, AwsServer, SimulatedAws
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
-from tests.waiting import poll_interval
+from tests.support.waiting import poll_interval
 
 if TYPE_CHECKING:  # the descriptions of clouds' interfaces are large: loaded by those who need them
     from tests.component.cloud_controller_manager.azure_world import SimulatedAzure

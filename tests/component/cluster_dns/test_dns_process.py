@@ -24,10 +24,10 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.component_base.endpoints import HEARTBEAT_INTERVAL, Instance, Registration, desired_slice
 from control_plane.lib.clock import MovableClock, RealClock
-from tests import waiting
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import run
-from tests.subnets import ReservedSubnet
+from tests.support import waiting
+from tests.support.subnets import ReservedSubnet
 
 _ROOT = Path(__file__).parents[3]
 SLICE = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices/kube-dns-n1"

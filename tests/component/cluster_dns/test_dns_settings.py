@@ -15,9 +15,9 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.services.cluster_dns.__main__ import FLAG_SET, validate
-from tests import waiting
 from tests.component.cluster_dns.name_server import name_server
 from tests.ports import free_port
+from tests.support import waiting
 
 
 def test_static_hosts_take_precedence_over_stub_domains_then_upstream(launch: Any) -> None:

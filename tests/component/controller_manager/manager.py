@@ -26,7 +26,7 @@ from control_plane.client.rest import STRATEGIC, Client
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 from tests.support import certs
-from tests.waiting import poll_interval
+from tests.support.waiting import poll_interval
 
 _ROOT = Path(__file__).parents[3]
 _SECONDS = 60.0

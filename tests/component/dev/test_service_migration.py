@@ -18,8 +18,8 @@ from kubeforge.operations.migration import interface, kinds, pod_restarts, servi
 from kubeforge.stages.builtin_objects import admin_client, applying, manifests, pruning
 from kubeforge.state import local as states
 from tests.e2e.cluster import service, workload
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
-from tests.waiting import eventually
 
 KIND = kinds.KINDS["service_cidr"]
 OLD, NEW = "10.96.0.0/12", "172.20.0.0/20"

@@ -25,7 +25,7 @@ from tests.component.gateway.answering import EchoPod
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import Namespace, Namespaces
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _ROOT = Path(__file__).parents[3]
 _NETWORKING = "/apis/networking.k8s.io/v1"

@@ -23,9 +23,9 @@ from control_plane.lib.gateway.model import Plan, merge_plans
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import haproxy_config
 from tests.component.gateway.answering import EchoPod
-from tests.gateways import cluster
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.gateways import cluster
+from tests.support.waiting import eventually
 
 
 class Pod(EchoPod):

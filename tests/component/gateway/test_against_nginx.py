@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import gateway, ingress, listener, route, rule
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.gateways import gateway, ingress, listener, route, rule
+from tests.support.waiting import eventually
 
 CLOSED = {"allowlist_source_range": "192.0.2.1"}
 MOVE = "rewrite ^/old/(.*)$ /$1 break;"

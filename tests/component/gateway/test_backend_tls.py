@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
 from tests.component.gateway.objects import condition_states, gateway, route
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def backend_tls_policy(name: str, service: str, config_map: str, **validation: Any) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from control_plane.lib.tls import certificates
 from tests.component.gateway import objects
 from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import ca_config_map, create_ca, gateway, listener, route, rule, tls_secret
-from tests.waiting import eventually
+from tests.support.gateways import ca_config_map, create_ca, gateway, listener, route, rule, tls_secret
+from tests.support.waiting import eventually
 
 ONE, TWO, SERVER = create_ca("one"), create_ca("two"), create_ca("h.example")
 MORE = {

@@ -11,7 +11,7 @@ from tests.component.gateway.ingress_environment import (
     IngressEnvironment,
 )
 from tests.component.gateway.objects import gateway
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name!=kubernetes"
 

@@ -11,7 +11,7 @@ from tests.component.gateway.ingress_environment import (
     ingress_path,
 )
 from tests.component.gateway.objects import condition_states, gateway, route
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def test_gateway_serves_routes_alongside_ingresses_and_reports_status(

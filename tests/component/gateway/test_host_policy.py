@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests import gateways
-from tests.waiting import eventually
+from tests.support import gateways
+from tests.support.waiting import eventually
 
 POLICY = Path(__file__).parents[3] / "examples/ingress-hosts.yaml"
 BACKEND = {"service": {"name": "a", "port": {"number": 80}}}

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.component.gateway.ingress_environment import IngressEnvironment
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

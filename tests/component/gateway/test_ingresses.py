@@ -7,7 +7,7 @@ import threading
 from typing import Any
 
 from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _INGRESSES = "/apis/networking.k8s.io/v1/namespaces/default/ingresses"
 

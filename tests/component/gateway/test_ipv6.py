@@ -17,7 +17,7 @@ from tests.component.gateway.ingress_environment import (
     ingress_path,
 )
 from tests.component.gateway.objects import condition_states, gateway, route
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 IPV4_SERVICES, IPV6_SERVICES = "10.96.0.0/12", "fd00:96::/112"
 ALONE, BOTH = (NODE_IPV6,), (NODE_ADDRESS, NODE_IPV6)

@@ -22,7 +22,7 @@ from control_plane.lib.gateway.nginx.options import PREFIX
 from tests.component.cluster_dns.name_server import name_server
 from tests.component.gateway.answering import EchoPod, ReceivedRequest
 from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 OTHER_CLIENT = "10.93.0.39"
 SECRETS = "/api/v1/namespaces/default/secrets"

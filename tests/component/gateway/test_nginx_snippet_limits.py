@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import ingress
+from tests.support.gateways import ingress
 
 #: ``$ok`` is 1 only for requests with eight headers, which is the most conditions that a case can have.
 DEEPEST_CASE = "set $ok 1;" + "".join(

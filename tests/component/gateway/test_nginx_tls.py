@@ -16,7 +16,7 @@ from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import ingress_classes, ingress_selection
 from control_plane.lib.tls import certificates
 from tests.component.gateway.objects import ingress
-from tests.gateways import create_ca, tls_secret
+from tests.support.gateways import create_ca, tls_secret
 
 OURS, THEIRS = create_ca("ours"), create_ca("theirs")
 NOW, DAY = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)

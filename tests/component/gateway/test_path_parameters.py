@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests import gateways
 from tests.component.gateway.objects import ingress
 from tests.component.gateway.proxy import Proxy
+from tests.support import gateways
 
 CLOSED = {"allowlist_source_range": "192.0.2.1"}
 PARENT_SEGMENTS = ("..;", "..;x=1", "%2e%2e;", ".%2E;", "..%3b", "%2e%2e%3Bx", "x/..;/..;", "x%2f..;%2f..;")

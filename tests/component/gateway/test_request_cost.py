@@ -6,7 +6,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import gateway, ingress, listener, route, rule
+from tests.support.gateways import gateway, ingress, listener, route, rule
 
 HOST = "h.example"
 EXPENSIVE = (

@@ -7,8 +7,8 @@ from typing import Any
 
 from control_plane.api.meta import Object
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import gateway, listener, route, rule
-from tests.waiting import eventually
+from tests.support.gateways import gateway, listener, route, rule
+from tests.support.waiting import eventually
 
 PATTERNS = (
     "/v[0-9]+/.*",

@@ -7,9 +7,9 @@ import json
 from pathlib import Path
 
 from control_plane.lib.gateway import limits
-from tests import gateways
 from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
-from tests.waiting import eventually
+from tests.support import gateways
+from tests.support.waiting import eventually
 
 NGINX = "nginx.ingress.kubernetes.io/"
 NETWORKING = "/apis/networking.k8s.io/v1"

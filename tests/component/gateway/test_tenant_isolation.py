@@ -15,12 +15,12 @@ from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import ingress_backends, limits
 from control_plane.lib.gateway.nginx.options import PREFIX
 from control_plane.lib.tls import certificates
-from tests import gateways
 from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import gateway, listener, route, rule
+from tests.support import gateways
+from tests.support.gateways import gateway, listener, route, rule
+from tests.support.waiting import eventually
 from tests.unit.control_plane.lib.gateway.ingresses import ingress_path
-from tests.waiting import eventually
 
 HOST = "shop.example"
 PROTECTED = {f"{PREFIX}allowlist-source-range": "192.0.2.0/24"}

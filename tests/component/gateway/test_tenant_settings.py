@@ -9,7 +9,7 @@ from control_plane.lib.gateway.host_ownership import OWNED_HOSTS, RECORDED
 from control_plane.lib.gateway.ingress_classes import EXCLUSIVE_HOSTS, SHARED_HOSTS
 from tests.component.gateway.ingress_environment import IngressEnvironment, ingress_path
 from tests.component.gateway.objects import condition_states, gateway
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 NETWORKING = "/apis/networking.k8s.io/v1"
 

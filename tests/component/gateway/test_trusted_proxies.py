@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.component.gateway.proxy import Proxy
-from tests.gateways import gateway, ingress, listener, route, rule
-from tests.waiting import eventually
+from tests.support.gateways import gateway, ingress, listener, route, rule
+from tests.support.waiting import eventually
 
 TRUSTED, BALANCER, DIRECT = "127.0.1.1", "127.0.2.1", "127.0.0.1"
 CLIENT = "198.51.100.7"

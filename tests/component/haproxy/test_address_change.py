@@ -7,7 +7,7 @@ import socket
 
 from tests.component.haproxy.balancers import render, role_variables, running_network
 from tests.component.network.vrrp_machines import ROLES, Network
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 OLD, NEW = "10.77.0.100", "10.77.0.101"
 

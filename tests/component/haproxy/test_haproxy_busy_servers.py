@@ -19,7 +19,7 @@ from tests.component.apiserver.running_server import Client, Launcher, RunningSe
 from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _TEMPLATE = Path(__file__).parents[3] / "roles/haproxy/templates/haproxy.cfg.j2"
 _ADDRESSES = ("127.0.0.11", "127.0.0.12")

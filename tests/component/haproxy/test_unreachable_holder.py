@@ -18,7 +18,7 @@ import pytest
 from tests.component import netns
 from tests.component.haproxy.balancers import running_network
 from tests.component.network.vrrp_machines import Machine, Network
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 #: Sends 1 Mbit/s to the discard port of the address in its argument, for at most two minutes.
 _TRAFFIC = """

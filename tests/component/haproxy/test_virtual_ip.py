@@ -8,7 +8,7 @@ import pytest
 
 from tests.component.haproxy.balancers import running_network
 from tests.component.network.vrrp_machines import Network
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import subprocess
 from typing import Any
 
 from tests.component.netns import Namespace, Namespaces, Server, query_server, run
-from tests.subnets import ReservedSubnet
+from tests.support.subnets import ReservedSubnet
 
 POD_IPV6 = {"pod-a": "fd00:10:244:1::2", "pod-b": "fd00:10:244:1::3"}
 

@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests import waiting
 from tests.component.kube_proxy.node_with_pods import POD_IPV6, NodeWithPods
 from tests.component.live_apiserver import RunningServer
+from tests.support import waiting
 
 _ROOT = Path(__file__).parents[3]
 NODE = "node-1"

@@ -25,7 +25,7 @@ from control_plane.node.network.policy import families
 from control_plane.node.network.policy import pods as policies
 from tests.component.kube_proxy.node_with_pods import POD_IPV6, NodeWithPods, has_ipvs
 from tests.component.netns import run
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PODS = {"ip": {"pod-a": "10.244.1.2", "pod-b": "10.244.1.3"}, "ip6": POD_IPV6}
 PODS_SEEN_FROM_NODE = "10.244.1.1"

@@ -17,7 +17,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.migration import interface
 from kubeforge.state import local as states
 from tests.component import netns
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 PORT = 8080
 _SETUP = """

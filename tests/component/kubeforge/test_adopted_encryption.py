@@ -36,8 +36,8 @@ from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
 from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
-from tests.ssh_server import SshServer
-from tests.waiting import eventually
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 
 ADOPTED = "adopted/etc/kubernetes/enc.yaml"
 OBJECTS = ("/api/v1/namespaces/default/secrets", "/api/v1/namespaces/default/configmaps")

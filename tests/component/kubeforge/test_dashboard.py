@@ -16,7 +16,7 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge.inventory import load
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import cluster, server
-from tests import browser
+from tests.support import browser
 
 EVIL = "<img src=x onerror=\"document.title='taken'\"><script>document.title='taken'</script>"
 _INVENTORY = """

@@ -28,8 +28,8 @@ from kubeforge.workflows import preparation
 from kubeforge.workflows.context import Context, Outcome
 from kubeforge.workflows.plan import stage as plan
 from tests.component.netns import Namespace, Namespaces, query_server
-from tests.ssh_server import SshServer
-from tests.waiting import eventually
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 
 _ROLE = Path(__file__).parents[3] / "roles/base"
 _PODS, _PODS_IPV6 = "10.244.1.0/24", "fd00:1::/64"

@@ -28,7 +28,7 @@ from kubeforge.stages.pki import encryption
 from kubeforge.stages.verify import functions, machine_paths
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 SETTINGS = schema.ClusterSettings(name="test")

@@ -12,9 +12,9 @@ import yaml
 
 from kubeforge.cli import main
 from kubeforge.operations.images import cri
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.operations.images import made
-from tests.waiting import eventually
 
 _CONFIGURATION = """version = 2
 [plugins."io.containerd.internal.v1.opt"]

@@ -9,7 +9,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
 from kubeforge.stages.converge import programs
 from tests import sshd
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.tier2,

@@ -15,7 +15,7 @@ from kubeforge.operations.upgrade import leadership
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 UNIT = "kube-scheduler"
 

@@ -21,8 +21,8 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.libvirt import boot
 from kubeforge.stages.provision.libvirt.virsh import Virsh
 from kubeforge.state import local as states
-from tests import hypervisor
 from tests.e2e.cluster import kubeforge_command, run
+from tests.support import hypervisor
 
 pytestmark = pytest.mark.xdist_group("libvirt")
 _SIZE = "cpu=1,memory=512Mi,disk=4Gi"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.browser import Browser, find_browser
+from tests.support.browser import Browser, find_browser
 
 ROOT = Path(__file__).parents[3]
 pytestmark = pytest.mark.skipif(find_browser() is None, reason="needs Chromium")

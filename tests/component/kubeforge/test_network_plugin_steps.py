@@ -28,7 +28,7 @@ from kubeforge.stages.addons import applied_records, sources, stage
 from kubeforge.stages.verify import stage as verify
 from tests.component.kubeforge import plugin_manifests, plugin_nodes
 from tests.component.kubeforge.addon_site import InventoryDirectory
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 KIND = network_plugin.NetworkPlugin()
 POD_CIDR = "10.128.0.0/14"

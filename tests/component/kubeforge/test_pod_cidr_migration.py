@@ -40,8 +40,8 @@ from kubeforge.operations.migration import pod_cidr_calico as calico
 from kubeforge.operations.upgrade import draining
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.state import local as states
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.inventories import write
-from tests.waiting import eventually
 
 KIND = pod_cidr.PodCidr()
 CRDS = GroupVersionResource(

@@ -18,8 +18,8 @@ from control_plane.node.kubelet.cri import client
 from kubeforge.config import registries
 from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.apiserver.running_server import Authority
-from tests.registry import Registry
-from tests.waiting import eventually
+from tests.support.registry import Registry
+from tests.support.waiting import eventually
 
 ROOT = Path(__file__).parents[3]
 ROLE = ROOT / "roles/containerd"

@@ -25,9 +25,9 @@ from kubeforge.operations.rehearsal import configuration, report, runner, snapsh
 from kubeforge.state import local as states
 from kubeforge.workflows.adoption import machines
 from kubeforge.workflows.plan import model as plan_model
-from tests import rehearsals
 from tests.parity import implementations
-from tests.rehearsals import findings_by_object
+from tests.support import rehearsals
+from tests.support.rehearsals import findings_by_object
 
 _LONG_AGO = "2020-01-01T00:00:00Z"
 _CONTAINERS = [{"name": "app", "image": "example.com/app:1"}]

@@ -19,8 +19,8 @@ from kubeforge.operations.upgrade.waves import Wave
 from tests.component.kubeforge.admin_host import AdminHost
 from tests.component.kubeforge.admin_host import operator as operator
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.inventories import host_group_yaml, write
-from tests.waiting import eventually
 
 
 def ignore_progress(machine: str, text: str) -> None:

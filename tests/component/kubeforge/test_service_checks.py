@@ -23,7 +23,7 @@ from kubeforge.stages.pki import kubeconfig
 from tests.component import netns
 from tests.component.apiserver.running_server import Launcher
 from tests.component.conftest import Etcd, EtcdMember, Pki
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ADDRESS = "127.0.0.1"
 PROGRAMS = Path(sys.executable).parent

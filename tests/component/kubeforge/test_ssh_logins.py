@@ -18,8 +18,8 @@ from kubeforge.ssh import masters
 from kubeforge.stages.converge import ansible, variables
 from kubeforge.state import local as states
 from tests import sshd
-from tests.ssh_server import SshServer
-from tests.waiting import eventually
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not sshd.program(), reason="needs sshd")
 

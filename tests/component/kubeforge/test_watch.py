@@ -15,7 +15,7 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors
 from kubeforge.dev import launch
 from kubeforge.workflows.watch.autoscaler_client import Autoscaler
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 Answer = TypeVar("Answer")
 POOL = messages.Pool(

@@ -12,7 +12,7 @@ import pytest
 
 from tests.component.kubelet.node_machine import NODE, Containerd, Node
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="package")

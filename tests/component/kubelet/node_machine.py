@@ -19,7 +19,7 @@ from typing import Any
 from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 NODE = "node-under-test"
 BRIDGE = "kltest0"

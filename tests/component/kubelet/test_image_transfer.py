@@ -13,9 +13,9 @@ from kubeforge.operations.images import archives, listing, nodes, push, save
 from kubeforge.stages.bundle import images as own
 from kubeforge.state import local as states
 from tests.component.kubelet.node_machine import Containerd
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 from tests.unit.kubeforge.operations.images import made
-from tests.waiting import eventually
 
 MachineAndState = tuple[model.Machine, states.ClusterState]
 

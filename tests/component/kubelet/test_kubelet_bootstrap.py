@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from tests.component.kubelet.node_machine import NODE, Containerd, Node
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _USAGES = {

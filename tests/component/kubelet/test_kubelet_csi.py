@@ -16,7 +16,7 @@ from control_plane.api import volume_names
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.csi import driver as drivers
 from tests.csi.storage import Storage
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.2; done"]
 MIB = 1 << 20

@@ -13,7 +13,7 @@ from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.device_plugin import RESOURCE, VARIABLE, DevicePlugin
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP, call_pod_resources_api
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")

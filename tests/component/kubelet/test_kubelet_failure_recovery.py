@@ -14,7 +14,7 @@ import pytest
 from control_plane.node.kubelet.runtime import cni_cache
 from tests.component.kubelet.node_machine import BRIDGE, NODE, Containerd, Node
 from tests.component.kubelet.pods import SLEEP, container_statuses, shell
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _MAPS = "/api/v1/namespaces/default/configmaps"
 

@@ -13,7 +13,7 @@ import pytest
 from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.kubelet.node_machine import Containerd, Node
 from tests.component.kubelet.pods import SLEEP, container_statuses
-from tests.registry import Registry
+from tests.support.registry import Registry
 
 _ROOT = Path(__file__).parents[3]
 

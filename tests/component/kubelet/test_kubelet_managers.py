@@ -13,7 +13,7 @@ import pytest
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP, call_pod_resources_api, pod_condition
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ALONE = {"cpu": "1", "memory": "32Mi"}
 LAST = str((os.cpu_count() or 1) - 1)

@@ -14,7 +14,7 @@ from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP, container_statuses, shell
 from tests.component.monitoring.scraping import Scrape
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def test_node_registers_as_ready_with_heartbeat_lease(node: Node) -> None:

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from tests.component.kubelet.node_machine import Containerd, Node, is_ready
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _SEEDS = os.environ.get("KUBELET_FAULTS_SEEDS", "4").split(",")
 _LASTING = "trap 'sleep 0.5; exit 0' TERM; while :; do sleep 0.1; done"

@@ -11,7 +11,7 @@ from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.claim_driver import NAME, ClaimDriver
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP, call_pod_resources_api
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 GROUP = "/apis/resource.k8s.io/v1"
 CLAIMS = f"{GROUP}/namespaces/default/resourceclaims"

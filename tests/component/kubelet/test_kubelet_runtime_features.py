@@ -12,7 +12,7 @@ import pytest
 from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PAGES = Path("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages")
 

@@ -10,8 +10,8 @@ import pytest
 
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP
-from tests.login_manager import FakeLogind
-from tests.waiting import eventually
+from tests.support.login_manager import FakeLogind
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

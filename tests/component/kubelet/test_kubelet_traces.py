@@ -8,7 +8,7 @@ import pytest
 
 from tests.component.kubelet.node_machine import Node
 from tests.component.span_collector import Collector, running_collector
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
 

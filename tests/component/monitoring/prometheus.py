@@ -13,7 +13,7 @@ from typing import Any
 import yaml
 
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 VALUES = yaml.safe_load((Path(__file__).parents[3] / "examples/monitoring/values.yaml").read_text())
 RULES = VALUES["additionalPrometheusRulesMap"]["kubeforge"]

@@ -19,7 +19,7 @@ from control_plane.api.meta import format_time
 from tests.component.apiserver.apiextensions import crds
 from tests.component.monitoring.scraping import Scrape, scrape
 from tests.component.scheduler.scheduler_bench import Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PODS = "/api/v1/namespaces/default/pods"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"

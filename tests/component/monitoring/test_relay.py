@@ -13,7 +13,7 @@ import prometheus_client
 
 from tests.component.monitoring import prometheus
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ACCOUNTS = "/api/v1/namespaces/default/serviceaccounts"
 

@@ -18,7 +18,7 @@ from control_plane.api.meta import Object
 from kubeforge.dev import launch
 from tests.component import netns
 from tests.component.dev.conftest import KUBECTL
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PORT = 8443
 SIMULATED = "is simulated"

@@ -15,7 +15,7 @@ from control_plane.lib.clock import FakeClock
 from control_plane.node.network import cni_configuration
 from control_plane.node.network.host_ports import HostPorts
 from tests.component.netns import Namespace, Namespaces, query_server
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PLUGINS = "/usr/lib/cni"
 CAPABILITIES = {"portMappings": [{"HostPort": 8000, "ContainerPort": 80, "Protocol": "tcp", "HostIP": ""}]}

@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.node.network import address_guard, vrrp
 from tests.component.network.vrrp_machines import Network
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module", params=["ipv4", pytest.param("ipv6", marks=pytest.mark.tier3)])

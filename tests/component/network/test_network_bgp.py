@@ -17,9 +17,9 @@ from control_plane.client.rest import Client
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import RealClock
 from control_plane.node.network import bgp, bgp_speaker
-from tests.bird import Bird
 from tests.component.netns import Namespaces
-from tests.waiting import eventually
+from tests.support.bird import Bird
+from tests.support.waiting import eventually
 
 PASSWORD = "a # 'word' \\ with ; { signs"
 ROUTER = f"""

@@ -22,7 +22,7 @@ from tests.component.network.node_machines import (
     machines,  # noqa: F401  (a fixture)
     node_object,
 )
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def wireguard_device_name(machine: Machine) -> str:

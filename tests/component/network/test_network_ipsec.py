@@ -30,7 +30,7 @@ from tests.component.network.node_machines import (
     machines,  # noqa: F401  (a fixture)
     node_object,
 )
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _PROGRAM = "/usr/sbin/charon-systemd"
 _NAT_TRAVERSAL = (4500).to_bytes(2, "big")

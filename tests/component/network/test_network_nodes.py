@@ -13,7 +13,7 @@ from control_plane.node.network.agent import CONFIG_NAME
 from tests.component.netns import Namespace, query_server
 from tests.component.network.node_machines import Machine, node_object
 from tests.component.network.node_machines import machines as machines
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 NAMES = ("n1", "n2", "n3")
 

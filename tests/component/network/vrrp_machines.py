@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.component import netns
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ROLES = Path(__file__).parents[3] / "roles"
 PORT = 7000

@@ -23,9 +23,9 @@ from control_plane.node.storage import provisioning_rules
 from kubeforge import resources
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import manifests, stage
-from tests import unit_sandbox
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
+from tests.support import unit_sandbox
 
 ROOT = Path(__file__).parents[3]
 NODE = "n1"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.lib.files import safe_remove
-from tests import unit_sandbox
+from tests.support import unit_sandbox
 
 #: Version 2, then the owner, user 1234, the group, the mask and the others.
 ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 7, -1, 2, 5, 1234, 4, 5, -1, 16, 7, -1, 32, 0, -1)

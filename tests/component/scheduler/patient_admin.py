@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from tests.component.apiserver.running_server import Answer, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 PODS = "/api/v1/namespaces/default/pods"
 _SEEN = re.compile(r'^informer_store_resource_version\{.*resource="(\w+)".*\} (\S+)$', re.MULTILINE)

@@ -11,7 +11,7 @@ from typing import Any
 from tests.component.live_apiserver import RunningServer
 from tests.component.scheduler.patient_admin import PODS, SchedulerSyncedAdmin
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _ROOT = Path(__file__).parents[3]
 _EVENTS = "/api/v1/namespaces/default/events"

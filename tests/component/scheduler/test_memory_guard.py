@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from control_plane.component_base import memory_guard
-from tests import waiting
 from tests.component.apiserver.running_server import Launcher, pod
+from tests.support import waiting
 
 #: Stands in for the unit's cgroup, which only root could create.
 LIMITED = "from control_plane.component_base import capacity\ncapacity.memory = lambda: 160 << 20\n"

@@ -8,7 +8,7 @@ import urllib.error
 import urllib.request
 
 from tests.component.scheduler.scheduler_bench import Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def get_from_scheduler(bench: Bench, path: str, *identity: str) -> str | int:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.component.scheduler.scheduler_bench import PODS, Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 NOT_HELPFUL = "Preemption is not helpful for scheduling"
 

@@ -14,7 +14,7 @@ from tests.component.scheduler.device_objects import (
     publish_devices,
 )
 from tests.component.scheduler.scheduler_bench import Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

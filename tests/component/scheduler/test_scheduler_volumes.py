@@ -16,7 +16,7 @@ from tests.component.scheduler.volume_objects import (
     pod_spec_with_pvcs,
     post,
 )
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 STORAGE = "/apis/storage.k8s.io/v1"
 SELECTED = "volume.kubernetes.io/selected-node"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.component.live_apiserver import Launcher
 from tests.component.scheduler.scheduler_bench import PODS, Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 GROUPS = "/apis/scheduling.k8s.io/v1beta1/namespaces/default/podgroups"
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"

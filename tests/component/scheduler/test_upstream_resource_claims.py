@@ -19,7 +19,7 @@ from tests.component.scheduler.device_objects import (
     publish_devices,
 )
 from tests.component.scheduler.scheduler_bench import PODS, Bench
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 TEMPLATES = f"{API}/namespaces/default/resourceclaimtemplates"
 CLASSES = f"{API}/deviceclasses"

@@ -20,7 +20,7 @@ from tests.component.scheduler.volume_objects import (
     bind_pvc,
     pod_spec_with_pvcs,
 )
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 GPU = "example.com/gpu"
 

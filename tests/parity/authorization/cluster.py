@@ -29,7 +29,7 @@ import httpx
 from tests.parity.api_server import ApiServer, Pki, api_server
 from tests.parity.authorization.scenarios import NAME
 from tests.parity.implementations import Implementation
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 #: Every object outside the namespace ``own`` has this text in an annotation.
 FOREIGN = "belongs-to-another-tenant"

@@ -14,7 +14,7 @@ from typing import Any
 
 from tests.parity.authorization.cluster import Cluster
 from tests.parity.authorization.scenarios import NAME, STREAMS, USERS, Request
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _ATTRIBUTES = ("verb", "group", "version", "namespace", "resource", "name", "subresource", "path")
 _REFERENCE = ("apiGroup", "apiVersion", "namespace", "resource", "name", "subresource")

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.parity.conversion.session import APPLY, Session
 from tests.parity.conversion.webhook import Object
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def round_trip(session: Session) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 
 from tests.parity.conversion.webhook import SIZE_FIELD, Object, Webhook
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 MERGE, APPLY = "application/merge-patch+json", "application/apply-patch+yaml"

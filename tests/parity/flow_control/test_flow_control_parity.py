@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.parity import outcomes
 from tests.parity.api_server import api_server
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 RECORDING = Path(__file__).with_name("upstream.json")
 API = "/apis/flowcontrol.apiserver.k8s.io/v1"

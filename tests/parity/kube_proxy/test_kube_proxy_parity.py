@@ -21,7 +21,7 @@ from tests.parity.api_server import api_server
 from tests.parity.implementations import Implementation, running_process
 from tests.parity.kube_proxy import packets, scenarios
 from tests.parity.kube_proxy.scenarios import NODE, PODS, Scenario
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 ALL = [scenarios.generate_scenario(number) for number in range(500)]
 SAMPLE = ALL[:60]

@@ -16,7 +16,7 @@ from tests.parity.implementations import ROOT, Implementation, running_process
 from tests.parity.scheduler.pods import TAINTED_NODE
 from tests.parity.scheduler.sequences import DEVICES, DRIVER, STORAGE
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _CONTENT_TYPES = {
     "PATCH": "application/strategic-merge-patch+json",

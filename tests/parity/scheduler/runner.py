@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.parity.implementations import Implementation
 from tests.parity.scheduler.cluster import Cluster, pod_api_path, running_cluster
 from tests.parity.scheduler.sequences import Batch, Step
-from tests.waiting import poll_interval
+from tests.support.waiting import poll_interval
 
 #: Longer than the backoff after an error and than upstream's polling for bound PVCs, in seconds.
 _BACKOFF = 1.6

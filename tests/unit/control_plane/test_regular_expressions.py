@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import control_plane
-from tests.backtracking import matching_time_growth
+from tests.support.backtracking import matching_time_growth
 
 ROOT = Path(control_plane.__file__).parent
 METHODS = {"match", "fullmatch", "search", "findall", "finditer", "sub", "subn", "split"}

@@ -24,8 +24,8 @@ from kubeforge.inventory import load
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.workflows import pipeline
 from scripts import cli_page, settings_page
-from tests import manual_names
 from tests.e2e import cis
+from tests.support import manual_names
 
 ROOT = Path(__file__).parents[3]
 _FENCED = re.compile(r"^```.*?^```|^    .*?$", re.DOTALL | re.MULTILINE)
@@ -205,7 +205,7 @@ _EXAMPLES = [
     for number, text in enumerate(
         re.findall(r"^```yaml\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
     )
-    if page.name != "ansible-collection.md"  # a playbook, which tests/collection.py uses
+    if page.name != "ansible-collection.md"  # a playbook, which tests/support/collection.py uses
 ]
 
 

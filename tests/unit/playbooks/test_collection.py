@@ -8,7 +8,7 @@ import pytest
 
 from kubeforge import __version__
 from scripts.collection import ROOT, SOURCE
-from tests.collection import Project
+from tests.support.collection import Project
 
 # Imported here, before another test's inventory makes Ansible take over the package `ansible_collections`.
 ACTIONS = {

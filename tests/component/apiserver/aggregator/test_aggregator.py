@@ -16,7 +16,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Authority, Launcher, RunningServer
 from tests.component.conftest import Etcd
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _PROGRAM = Path(__file__).with_name("metrics_api.py")
 _SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"

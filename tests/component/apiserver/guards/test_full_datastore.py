@@ -14,7 +14,7 @@ from control_plane.apiserver.storage import etcd_defragmentation, factory
 from control_plane.apiserver.storage.interface import Backend
 from tests.component.apiserver.running_server import Answer, Client, Launcher
 from tests.component.conftest import Etcd, EtcdMember, Pki
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.tier2  # These tests need etcd, or root to mount a tmpfs.
 _MAPS = "/api/v1/namespaces/default/configmaps"

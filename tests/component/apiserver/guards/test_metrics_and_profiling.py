@@ -7,7 +7,7 @@ import socket
 
 from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.running_server import Launcher, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _EXPECTED = (
     "apiserver_audit_event_total",

@@ -13,7 +13,7 @@ import h2.settings
 import pytest
 
 from tests.component.apiserver.running_server import Client, Launcher, RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 MIB = 1 << 20

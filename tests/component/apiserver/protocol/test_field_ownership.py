@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.component.apiserver.running_server import RunningServer
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def managed_field_sets(obj: Any) -> list[Any]:

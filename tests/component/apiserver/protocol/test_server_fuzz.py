@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from control_plane.api import schema, scheme
 from control_plane.api.meta import GroupVersionKind
 from tests.component.apiserver.running_server import RunningServer, pod
-from tests.fuzzing import (
+from tests.support.fuzzing import (
     EXAMPLE,
     EXAMPLES,
     fuzzed,

@@ -29,7 +29,7 @@ from tests.component.apiserver.storage.encryption_config import (
     write_config,
 )
 from tests.component.conftest import Etcd
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def successful_reload_counts(client: Client) -> list[float]:

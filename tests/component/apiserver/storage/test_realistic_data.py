@@ -22,10 +22,10 @@ from control_plane.lib.datastore_files import archive, entries
 from control_plane.lib.datastore_files.keys import Keys
 from control_plane.services.backup import source
 from kubeforge.operations import credential_renewal
-from tests import dataset
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
 from tests.component.conftest import Etcd
+from tests.support import dataset
 
 SCALE = os.environ.get("KUBEFORGE_DATASET_SCALE")
 DATA = dataset.Dataset(scale=float(SCALE or 0.002))

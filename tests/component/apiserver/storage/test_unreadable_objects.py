@@ -11,7 +11,7 @@ from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
 from tests.component.conftest import Etcd
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 UNSAFE = {"ignoreStoreReadErrorWithClusterBreakingPotential": True}
 RBAC = "/apis/rbac.authorization.k8s.io/v1/namespaces/default"

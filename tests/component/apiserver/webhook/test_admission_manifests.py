@@ -11,7 +11,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.webhook.conftest import WebhookServer, config_map
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _GROUP = "admissionregistration.k8s.io/v1"
 _MAPS = "/api/v1/namespaces/default/configmaps"

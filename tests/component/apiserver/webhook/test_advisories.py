@@ -13,7 +13,7 @@ from tests.component.apiserver.apiextensions import crds
 from tests.component.apiserver.fake_kubelet import FakeKubelet
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.webhook.conftest import Hooks, config_map
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 UPGRADE = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": "v4.channel.k8s.io"}
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Answer, Authority, Launcher, RunningServer, pod
 from tests.component.apiserver.webhook.conftest import Hooks, config_map
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def create(hooks: Hooks, name: str, query: str = "", **fields: Any) -> Answer:

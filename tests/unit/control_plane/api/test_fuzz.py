@@ -1,6 +1,6 @@
 """For any bytes from a client, decoders and patches return an object or a 4xx status.
 
-See tests/fuzzing.py for how many examples are tested.
+See tests/support/fuzzing.py for how many examples are tested.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from control_plane.api.meta import GroupVersionKind
 from control_plane.apiserver.endpoints import negotiation, options
 from control_plane.apiserver.filters import request_info
 from control_plane.apiserver.registry import continue_tokens, selection
-from tests.fuzzing import EXAMPLE, fuzzed, mutants_of, operations, values
+from tests.support.fuzzing import EXAMPLE, fuzzed, mutants_of, operations, values
 
 POD = GroupVersionKind("", "v1", "Pod")
 KINDS = (

@@ -25,7 +25,7 @@ from control_plane.apiserver.endpoints.connect import links, upstream
 from control_plane.apiserver.filters.audit import auditor
 from control_plane.lib.cel import environment
 from control_plane.lib.cel.library import authz
-from tests import dataset
+from tests.support import dataset
 
 
 async def test_only_heavy_requests_use_worker_thread() -> None:

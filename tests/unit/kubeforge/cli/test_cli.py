@@ -16,7 +16,7 @@ from kubeforge.cli import equivalents, error_reporting, main
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 from kubeforge.workflows import installation, pipeline
-from tests import ssh_server
+from tests.support import ssh_server
 
 
 @pytest.fixture(autouse=True)

@@ -17,7 +17,7 @@ from kubeforge.state import local as states
 from kubeforge.workflows.plan import model
 from kubeforge.workflows.plan import stage as plan
 from tests.ports import free_port
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 PASSWORD = 'pull"me-7'
 

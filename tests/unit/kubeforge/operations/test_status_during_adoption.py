@@ -15,7 +15,7 @@ from kubeforge.operations import cluster_status
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 from kubeforge.workflows.adoption import record
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 _SCRIPTS = {
     "systemctl": '[ "$1" = is-active ] || exit 0; shift\n'

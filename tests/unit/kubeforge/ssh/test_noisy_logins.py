@@ -14,7 +14,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
 from kubeforge.stages.preflight import stage, sudo
 from kubeforge.state.remote import lock, machines
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 NOISY = "echo 'Hello from the login'; printf 'no newline'; echo warning >&2; ({}); c=$?; echo Bye; exit $c"
 

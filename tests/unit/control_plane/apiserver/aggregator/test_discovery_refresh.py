@@ -11,8 +11,8 @@ from control_plane.apiserver.aggregator import discovery, services
 from control_plane.apiserver.endpoints.discovery import aggregated_content_type
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.lib.clock import RealClock
+from tests.support.waiting import wait_until
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
-from tests.waiting import wait_until
 
 _GROUP = "shop.example.com"
 

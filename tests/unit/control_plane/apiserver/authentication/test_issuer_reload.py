@@ -13,8 +13,8 @@ from prometheus_client import REGISTRY
 
 from control_plane.apiserver.authentication import jwt_authenticators, provider_requests
 from control_plane.component_base import config_reload, config_reload_metrics
+from tests.support.waiting import wait_until
 from tests.unit.control_plane.apiserver.authentication.openid_issuer import ISSUER, Fetcher, jwk, token
-from tests.waiting import wait_until
 
 _RELOADS = "apiserver_authentication_config_controller_automatic_reloads_total"
 _HEAD = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration"}

@@ -38,7 +38,7 @@ from control_plane.apiserver.registry import registries, strategies
 from control_plane.apiserver.storage import value
 from control_plane.apiserver.storage.cache import ResourceCache
 from control_plane.apiserver.storage.interface import Entry
-from tests.dataset import Dataset
+from tests.support.dataset import Dataset
 
 RESOURCES = [resource for resource in scheme.RESOURCES if protobuf.supports_kind(resource.gvk)]
 BY_KIND = {resource.kind: resource for resource in RESOURCES}

@@ -14,7 +14,7 @@ from control_plane.api import protobuf_replicas, protobuf_transcoder, scheme
 from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, negotiation, representations_protobuf
 from control_plane.apiserver.storage.interface import Entry
-from tests.dataset import Dataset
+from tests.support.dataset import Dataset
 
 PODS = next(resource for resource in scheme.RESOURCES if resource.kind == "Pod")
 TIMES = ("2026-01-15T08:30:01Z", "2031-12-31T23:59:59Z", "2987-06-05T04:32:19Z", "1970-01-01T00:00:01Z")

@@ -17,7 +17,7 @@ from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.endpoints import table
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
-from tests.fuzzing import fuzzed, objects_of, values_of_type
+from tests.support.fuzzing import fuzzed, objects_of, values_of_type
 from tests.unit.control_plane.apiserver.registry.good_objects import (
     GOOD,
     resource_of,

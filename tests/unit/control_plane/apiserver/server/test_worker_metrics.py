@@ -15,7 +15,7 @@ from prometheus_client.core import Metric
 from control_plane.apiserver.server import server_metrics, worker_metrics
 from control_plane.component_base import metrics
 from control_plane.lib.metrics.histogram import LabeledHistograms, exponential_buckets
-from tests.call_counter import counting_calls
+from tests.support.call_counter import counting_calls
 
 
 def worker_registry(requests: int, seconds: float, *, objects: int, healthy: int) -> CollectorRegistry:

@@ -9,7 +9,7 @@ import pytest
 from control_plane.api.meta import Object, is_equivalent
 from control_plane.controller_manager.service import gateway_objects
 from control_plane.lib.gateway import gateway_api
-from tests.gateways import cluster, gateway, listener, route, rule
+from tests.support.gateways import cluster, gateway, listener, route, rule
 
 NOW, LATER = (datetime(2026, 1, day, tzinfo=UTC) for day in (1, 2))
 ADDRESS = {"type": "IPAddress", "value": "192.0.2.1"}

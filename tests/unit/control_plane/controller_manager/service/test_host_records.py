@@ -12,7 +12,7 @@ from control_plane.api.resources import INGRESS_CLASSES, INGRESSES, NAMESPACES
 from control_plane.controller_manager.service.host_records import RELEASE_SECONDS, HostRecords
 from control_plane.lib.gateway import ingress, ingress_classes, limits
 from control_plane.lib.gateway.host_ownership import OWNED_HOSTS
-from tests import gateways
+from tests.support import gateways
 from tests.unit.control_plane.controller_manager.world import World
 
 

@@ -7,7 +7,7 @@ import pytest
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import ingress
 from kubeforge.config.gateway import GatewaySettings
-from tests import gateways
+from tests.support import gateways
 
 SPECS = {
     "a": {"clusterIP": "10.96.0.9"},

@@ -9,7 +9,16 @@ import pytest
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import gateway_api
 from control_plane.lib.gateway.model import Tls
-from tests.gateways import build_object, cluster, create_ca, gateway, listener, route, rule, tls_secret
+from tests.support.gateways import (
+    build_object,
+    cluster,
+    create_ca,
+    gateway,
+    listener,
+    route,
+    rule,
+    tls_secret,
+)
 
 PODS = {"a": [("10.0.0.1", 8443)]}
 SYSTEM = {"wellKnownCACertificates": "System"}

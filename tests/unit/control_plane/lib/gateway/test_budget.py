@@ -13,8 +13,8 @@ from control_plane.api.meta import Object, ObjectKey, name_of
 from control_plane.lib.gateway import gateway_api, ingress, ingress_budget, limits
 from control_plane.lib.gateway.model import Plan, merge_plans
 from control_plane.node.gateway import haproxy_config
-from tests import gateways
-from tests.gateways import gateway, listener, route, rule
+from tests.support import gateways
+from tests.support.gateways import gateway, listener, route, rule
 
 CLASSES = ({"metadata": {"name": ingress.CLASS}, "spec": {"controller": ingress.CONTROLLER}},)
 SHARED = gateway(listener(allowedRoutes={"namespaces": {"from": "All"}}))

@@ -8,7 +8,15 @@ import pytest
 
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import gateway_api
-from tests.gateways import build_object, ca_config_map, cluster, create_ca, gateway, listener, tls_secret
+from tests.support.gateways import (
+    build_object,
+    ca_config_map,
+    cluster,
+    create_ca,
+    gateway,
+    listener,
+    tls_secret,
+)
 
 SHOWN = {"certificateRefs": [{"name": "shown"}]}
 SECRETS = {ObjectKey("default", "shown"): tls_secret(create_ca("h.example").pair)}

@@ -10,7 +10,16 @@ from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import gateway_api, hosts
 from control_plane.lib.gateway.model import ANY
 from control_plane.node.gateway import haproxy_config
-from tests.gateways import build_object, cluster, create_ca, gateway, listener, route, rule, tls_secret
+from tests.support.gateways import (
+    build_object,
+    cluster,
+    create_ca,
+    gateway,
+    listener,
+    route,
+    rule,
+    tls_secret,
+)
 
 PODS = {"a": [("10.0.0.1", 8080)], "b": [("10.0.0.2", 8080)]}
 

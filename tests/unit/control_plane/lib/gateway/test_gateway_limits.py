@@ -12,7 +12,7 @@ from control_plane.lib.gateway import certificate_validation, gateway_api, ingre
 from control_plane.lib.gateway.model import Plan, Route, Site
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import haproxy_config
-from tests import gateways
+from tests.support import gateways
 from tests.unit.control_plane.lib.gateway.ingresses import (
     ingress_path,
     ingress_rule,

@@ -14,8 +14,8 @@ from control_plane.lib.gateway import (
     ingress_classes,
 )
 from control_plane.lib.gateway.host_ownership import OWNED_HOSTS, RECORDED
-from tests import gateways
-from tests.gateways import gateway, listener, route, rule
+from tests.support import gateways
+from tests.support.gateways import gateway, listener, route, rule
 
 OPEN = {"allowedRoutes": {"namespaces": {"from": "All"}}}
 ON_INFRA = [{"name": "web", "namespace": "infra"}]

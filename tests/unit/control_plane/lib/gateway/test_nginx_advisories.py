@@ -10,7 +10,7 @@ from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.gateway import ingress
 from control_plane.lib.gateway.model import Plan
 from control_plane.node.gateway import haproxy_config
-from tests import gateways
+from tests.support import gateways
 
 CLASSES = ({"metadata": {"name": ingress.CLASS}, "spec": {"controller": ingress.CONTROLLER}},)
 

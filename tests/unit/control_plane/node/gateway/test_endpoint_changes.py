@@ -11,7 +11,7 @@ from control_plane.lib.gateway import gateway_api, ingress, limits
 from control_plane.lib.gateway.model import merge_plans
 from control_plane.node.gateway import haproxy_config
 from control_plane.node.gateway.configuration import Configuration
-from tests import gateways
+from tests.support import gateways
 from tests.unit.control_plane.lib.gateway.ingresses import CLASSES
 
 SETTINGS = haproxy_config.Settings()

@@ -23,8 +23,8 @@ from control_plane.node.kubelet.pods.references import References
 from control_plane.node.kubelet.runtime import container_gc
 from control_plane.node.kubelet.status import facts, generate
 from control_plane.node.kubelet.volumes import env_file, nested_mounts, payload
-from tests.call_counter import counting_calls
 from tests.parity.kubelet.scenarios import container
+from tests.support.call_counter import counting_calls
 from tests.unit.control_plane.node.kubelet.scripted_node import wait_until
 
 FACTS = downward_api.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), allocatable={"cpu": "1"})

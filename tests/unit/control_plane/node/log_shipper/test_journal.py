@@ -7,7 +7,7 @@ import json
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.log_shipper import journal
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 
 async def test_journal_reader_stops_while_it_has_a_backlog(monkeypatch) -> None:

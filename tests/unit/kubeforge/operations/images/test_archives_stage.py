@@ -9,7 +9,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.images import nodes, stage
 from kubeforge.state import local as states
 from kubeforge.workflows import installation, limited_runs, pipeline
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 from tests.unit.kubeforge.operations.images import made
 
 

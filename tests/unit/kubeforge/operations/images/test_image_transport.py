@@ -12,7 +12,7 @@ from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.images import nodes
 from kubeforge.state import local as states
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 SIZE = 20 << 20
 _CHUNK = bytes(range(256)) * 256

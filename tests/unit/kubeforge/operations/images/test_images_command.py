@@ -10,7 +10,7 @@ import pytest
 
 from kubeforge.cli import main
 from kubeforge.operations.images import archives
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 from tests.unit.kubeforge.operations.images import made
 
 _CTR = """#!/bin/sh

@@ -17,7 +17,7 @@ from kubeforge.inventory import load, members
 from kubeforge.operations.membership import deleted_nodes
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 from tests.unit.control_plane.client.fake_server import FakeServer
 
 SYSTEMCTL = """#!/bin/sh

@@ -9,7 +9,7 @@ from kubeforge.config import schema
 from kubeforge.inventory import members, model
 from kubeforge.operations.membership import etcd, stage
 from kubeforge.state import local as states
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 ETCDCTL = """#!/bin/sh
 [ "$MEMBER" = cp1 ] && { echo 'context deadline exceeded' >&2; exit 1; }

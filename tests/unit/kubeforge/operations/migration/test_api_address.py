@@ -17,7 +17,7 @@ from kubeforge.stages.pki import apiserver_sans, kubeconfig
 from kubeforge.stages.preflight import api_address as api_facts
 from kubeforge.stages.preflight import facts, port_conflicts
 from kubeforge.state import local as states
-from tests.manual_names import ROOT
+from tests.support.manual_names import ROOT
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
 
 KIND = kinds.KINDS["api"]

@@ -16,7 +16,7 @@ from kubeforge.operations.support import redaction, sources
 from kubeforge.stages.pki import stage as pki
 from kubeforge.state import local as states
 from tests.ports import free_port
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 #: Every value with this word in it is a secret.
 LEAK = "s3cr3t"

@@ -14,7 +14,7 @@ from kubeforge.inventory import example_addresses, load
 from kubeforge.ssh import private_key_checks
 from kubeforge.stages.preflight import checks, facts, immutable_settings, stage
 from kubeforge.state import identity
-from tests import layouts
+from tests.support import layouts
 from tests.unit.kubeforge.stages.preflight.machine_facts import FIT, OUTPUT
 
 SHIPPED = Path(__file__).parents[5] / "inventories"

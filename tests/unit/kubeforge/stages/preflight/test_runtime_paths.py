@@ -14,7 +14,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.inventory import load
 from kubeforge.stages.preflight import checks, facts, runtime_paths, stage
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 _GROUPS = {
     "control_plane": {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}},

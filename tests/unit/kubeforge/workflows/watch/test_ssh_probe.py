@@ -4,7 +4,7 @@ from kubeforge.config import schema
 from kubeforge.inventory import model
 from kubeforge.state import local as states
 from kubeforge.workflows.watch import observations
-from tests.ssh_server import SshServer
+from tests.support.ssh_server import SshServer
 
 
 def test_open_connection_does_not_hide_a_stopped_ssh_server(tmp_path):

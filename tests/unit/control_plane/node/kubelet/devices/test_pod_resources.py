@@ -14,7 +14,7 @@ from control_plane.lib.grpc.channel import Channel
 from control_plane.lib.grpc.status import RpcError
 from control_plane.node.kubelet.devices.pod_resources import PodResources
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 POD = {"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": {"containers": [{"name": "c"}]}}
 

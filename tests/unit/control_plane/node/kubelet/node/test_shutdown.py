@@ -15,7 +15,7 @@ from control_plane.component_base import kubelet_configuration
 from control_plane.lib.clock import Clock, FakeClock, RealClock
 from control_plane.node.kubelet import metrics, shutdown
 from control_plane.node.kubelet.node import dbus, logind
-from tests.login_manager import FakeLogind
+from tests.support.login_manager import FakeLogind
 from tests.unit.control_plane.node.kubelet.scripted_node import wait_until
 
 CRITICAL = 2_000_000_000

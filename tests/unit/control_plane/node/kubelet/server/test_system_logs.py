@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.lib.http.server import Response
 from control_plane.node.kubelet.server import system_logs
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 
 def query_errors(**query: str | list[str]) -> list[str]:

@@ -17,8 +17,8 @@ from control_plane.component_base import serving
 from control_plane.lib.clock import FakeClock, RealClock
 from control_plane.node.log_shipper import journal, lines, records, shipping, spool
 from control_plane.node.log_shipper.backends import elasticsearch, interface, loki, syslog
-from tests import log_stores
-from tests.waiting import eventually
+from tests.support import log_stores
+from tests.support.waiting import eventually
 
 LABELS = {"app.kubernetes.io/name": "shop", "quoted": 'a "b" ] \\'}
 SOURCE = records.Source(namespace="default", pod="web-1", container="app", labels=LABELS)

@@ -20,8 +20,8 @@ from kubeforge.stages.pki import encryption
 from tests.component.conftest import Etcd, EtcdMember, make_pki
 from tests.parity import api_server
 from tests.parity.implementations import Implementation, running_process
-from tests.ssh_server import SshServer
-from tests.waiting import eventually
+from tests.support.ssh_server import SshServer
+from tests.support.waiting import eventually
 
 PASSWORD = "a-password-that-only-a-secret-has"
 PODS = 7

@@ -18,9 +18,9 @@ from pathlib import Path
 from kubeforge.config import software
 from kubeforge.stages.bundle import cache
 
-UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[1] / ".cache/upstream/bin")
+UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[2] / ".cache/upstream/bin")
 UPSTREAM_OLDER = Path(
-    os.environ.get("UPSTREAM_OLDER_BIN") or Path(__file__).parents[1] / ".cache/upstream-older/bin"
+    os.environ.get("UPSTREAM_OLDER_BIN") or Path(__file__).parents[2] / ".cache/upstream-older/bin"
 )
 ARCH = software.ARCHITECTURES[platform.machine()]
 

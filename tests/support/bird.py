@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from tests.component.netns import Namespace
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 class Bird:

@@ -4,7 +4,7 @@ Routing rules reject what a cluster's bridge would forward, so a pull from a pub
 The rules name only the bridge: they can be added before it exists, and they work for any release of
 KubeForge. A test that installs packages may also reach the package mirror and the name servers.
 
-    python -m tests.egress restrict|release INVENTORY
+    python -m tests.support.egress restrict|release INVENTORY
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ import msgspec
 from control_plane.compat import finder, moved, renamed
 from kubeforge.config import schema
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 _CODE = re.compile(r"`([^`\n]+)`")
 #: The starts of names that look like our Python names or settings, but are something else.
 FOREIGN = (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import yaml
 
-_ROLES = Path(__file__).parents[1] / "roles"
+_ROLES = Path(__file__).parents[2] / "roles"
 
 
 def command_prefix(role: str) -> list[str]:

@@ -1,7 +1,8 @@
 """Finds uses of the names that only `control_plane.compat` keeps working.
 
 mypy rejects them in both packages, and `find_uses` covers the code that mypy does not check. It infers no
-types, so it misses the old members of an object. `pytest -p tests.old_names` fails a test that uses one.
+types, so it misses the old members of an object. `pytest -p tests.support.old_names` fails a test that
+uses one.
 """
 
 from __future__ import annotations
