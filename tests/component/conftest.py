@@ -6,25 +6,21 @@ which may kill them. ``pki``: the certificates.
 
 from __future__ import annotations
 
-import ipaddress
 import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import grpc
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
 from tests.ports import free_port
+from tests.support import certs
 
 _START_SECONDS = 120
 
@@ -38,40 +34,21 @@ class Pki:
     keyfile: str
 
 
-def _x509_name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
-
-
 def make_pki(directory: Path) -> Pki:
-    now = datetime.now(UTC) - timedelta(minutes=5)
-    ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
-
-    def certificate(subject: str, public_key: ec.EllipticCurvePublicKey, is_ca: bool) -> x509.Certificate:
-        builder = (
-            x509.CertificateBuilder()
-            .subject_name(_x509_name(subject))
-            .issuer_name(_x509_name("etcd-ca"))
-            .public_key(public_key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now)
-            .not_valid_after(now + timedelta(days=2))
-            .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
-        )
-        if not is_ca:
-            names = [x509.DNSName("localhost")]
-            names += [x509.IPAddress(ipaddress.ip_address(f"127.0.0.{n}")) for n in (1, 2, 3)]
-            usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        return builder.sign(ca_key, hashes.SHA256())
-
-    files = Pki(str(directory / "ca.crt"), str(directory / "etcd.crt"), str(directory / "etcd.key"))
-    pem = serialization.Encoding.PEM
-    Path(files.cafile).write_bytes(certificate("etcd-ca", ca_key.public_key(), True).public_bytes(pem))
-    Path(files.certfile).write_bytes(certificate("etcd", key.public_key(), False).public_bytes(pem))
-    Path(files.keyfile).write_bytes(
-        key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    ca_key, key = certs.new_key(), certs.new_key()
+    certificate = certs.certificate(
+        "etcd",
+        ca_key,
+        issuer="etcd-ca",
+        public_key=key.public_key(),
+        ca=False,
+        usages=[ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
+        sans=["localhost", "127.0.0.1", "127.0.0.2", "127.0.0.3"],
     )
+    files = Pki(str(directory / "ca.crt"), str(directory / "etcd.crt"), str(directory / "etcd.key"))
+    Path(files.cafile).write_bytes(certs.pem(certs.certificate("etcd-ca", ca_key, ca=True)))
+    Path(files.certfile).write_bytes(certs.pem(certificate))
+    Path(files.keyfile).write_bytes(certs.pem(key))
     return files
 
 

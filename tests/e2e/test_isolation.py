@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import datetime
 import http.client
 import json
 import ssl
@@ -11,11 +10,9 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from tests.e2e.cluster import Cluster, eventually, idle_pod, kubectl_path, run
+from tests.support import certs
 
 API = ("10.81.0.10", 6443)
 _TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
@@ -173,29 +170,7 @@ def test_etcd_and_kubelet_reject_clients_without_certificate(cluster: Cluster) -
 
 def forged_certificate(directory: Path) -> Path:
     """A self-signed certificate that claims membership in system:masters."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name(
-        [
-            x509.NameAttribute(NameOID.ORGANIZATION_NAME, "system:masters"),
-            x509.NameAttribute(NameOID.COMMON_NAME, "root"),
-        ]
-    )
-    now = datetime.datetime.now(datetime.UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(1)
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(hours=1))
-        .sign(key, hashes.SHA256())
-    )
-    path = directory / "forged.pem"
-    path.write_bytes(
-        certificate.public_bytes(serialization.Encoding.PEM)
-        + key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        )
-    )
+    key, path = certs.new_key(), directory / "forged.pem"
+    name = x509.Name.from_rfc4514_string("CN=root,O=system:masters")
+    path.write_bytes(certs.pem(certs.certificate(name, key), key))
     return path

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control_plane.apiserver.authentication import factory, interface, union
+from tests.support import certs
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
@@ -28,13 +29,9 @@ class Authority:
     def _build_certificate(
         self, name: x509.Name, key: Any, usage: Any, lifetime: timedelta, *, ca: bool = False
     ) -> x509.Certificate:
-        builder = x509.CertificateBuilder().subject_name(name).issuer_name(self.name).public_key(key)
-        builder = builder.serial_number(x509.random_serial_number())
-        builder = builder.not_valid_before(NOW - timedelta(days=1)).not_valid_after(NOW + lifetime)
-        builder = builder.add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-        if usage is not None:
-            builder = builder.add_extension(x509.ExtendedKeyUsage([usage]), False)
-        return builder.sign(self.key, hashes.SHA256())
+        options = {"issuer": self.name, "not_before": NOW - timedelta(days=1), "not_after": NOW + lifetime}
+        usages = [] if usage is None else [usage]
+        return certs.certificate(name, self.key, public_key=key, ca=ca, usages=usages, **options)
 
     def write(self, path: Path) -> str:
         path.write_bytes(self.certificate.public_bytes(serialization.Encoding.PEM))
