@@ -6,6 +6,7 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers/patch.go.
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -14,6 +15,7 @@ from control_plane.api import codec, errors, limits, patch, schema
 from control_plane.api.meta import Object
 from control_plane.api.structured import types
 from control_plane.apiserver import http, offloading
+from control_plane.apiserver.authorization import node
 from control_plane.apiserver.endpoints import apply, bodies, options, patch_body, write
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import managed_fields
@@ -66,6 +68,8 @@ async def serve(
         transform = await offloading.run(
             _build_transform, context, target, write_options, media_type, data, document
         )
+    if context.info.resource == "pods" and not context.info.group:
+        transform = _admit_kubelet_first(transform, context, target, write_options)
     validate_admission = write.update_validator(target, context, write_options)
     namespace, name = target.storage_namespace(context), context.info.name
     try:
@@ -81,6 +85,26 @@ async def serve(
     return await write.build_response_offloaded(
         request, context, reply, response_format, target, 201 if was_created else 200
     )
+
+
+def _admit_kubelet_first(
+    transform: Transform, context: RequestContext, target: Target, write_options: options.WriteOptions
+) -> Transform:
+    """Lets NodeRestriction reject a kubelet's patch of a pod that is not its own before it is applied.
+
+    Any kubelet is authorized to patch any pod's status. Upstream applies the patch first, but the errors of
+    that step quote the whole pod, and a JSON patch can test its values.
+    """
+    node_name, is_node = node.node_identity(context.user)
+    if not is_node:
+        return transform
+
+    async def admit_and_transform(old: Object | None) -> Object:
+        if old is not None and (old.get("spec") or {}).get("nodeName") != node_name:
+            await write.admit(target, context, copy.deepcopy(old), old, write_options)
+        return await transform(old)
+
+    return admit_and_transform
 
 
 async def _flag_costly_operations(context: RequestContext, data: bytes, document: Any) -> None:

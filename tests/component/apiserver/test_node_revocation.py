@@ -129,3 +129,41 @@ def test_node_services_read_pods_without_their_environment(apiserver, namespace,
         lines = [watch.readline() for _ in range(3)]
     assert [json.loads(line)["type"] for line in lines] == ["ADDED", "MODIFIED", "DELETED"]
     assert b"hunter2" not in b"".join(lines)
+
+
+@pytest.mark.parametrize("node", ["other", None])
+def test_kubelet_learns_nothing_from_writes_to_a_pod_that_is_not_its_own(apiserver, namespace, node):
+    kubelet, pods = (
+        apiserver.user("system:node:reader", "system:nodes"),
+        f"/api/v1/namespaces/{namespace}/pods",
+    )
+    body = pod("p")
+    body["spec"]["nodeName"] = node
+    body["spec"]["containers"][0]["env"] = [{"name": "PASSWORD", "value": "hunter2"}]
+    body["metadata"]["finalizers"] = ["example.com/hold"]
+    assert apiserver.admin.post(pods, body).status == 201
+    assert apiserver.admin.request("DELETE", f"{pods}/p").status == 200
+
+    value = "/spec/containers/0/env/0/value"
+    patches = (
+        ("merge-patch+json", {"status": {"phase": 1}}),
+        ("merge-patch+json", {"unknown": 1}),
+        ("strategic-merge-patch+json", {}),
+        ("json-patch+json", [{"op": "copy", "from": value, "path": "/metadata/name"}]),
+        ("json-patch+json", [{"op": "test", "path": value, "value": "a guess"}]),
+        ("json-patch+json", [{"op": "test", "path": value, "value": "hunter2"}]),
+        ("apply-patch+yaml", {**body, "apiVersion": "v1", "kind": "Pod"}),
+    )
+    url = f"{pods}/p/status?fieldManager=test&fieldValidation=Strict"
+    responses = [
+        kubelet.request("PATCH", url, document, {"Content-Type": f"application/{media}"})
+        for media, document in patches
+    ]
+    responses += [
+        kubelet.request("PUT", url, pod("p")),
+        kubelet.request("DELETE", f"{pods}/p"),
+        kubelet.request("DELETE", f"{pods}/p?dryRun=All"),
+        *(kubelet.get(path) for path in (pods, f"{pods}/p", f"{pods}/p/status")),
+    ]
+    assert [response.body for response in responses if b"hunter2" in response.body] == []
+    assert {response.status for response in responses} == {403}
