@@ -8,7 +8,7 @@ lead to the same backend. Servlet containers such as Tomcat also drop the ``;par
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote, unquote_to_bytes
 
 #: Marks the requests to ExternalName Services with the cluster that sent them.
@@ -80,17 +80,37 @@ def same_backend_rules(host: str, exact: str, prefix: str, condition: str) -> It
     yield f"http-request return status 403 if {applies} has_backend !{is_same}"
 
 
-def bare_path_rules(exact: str, prefix: str) -> Iterator[str]:
-    """Yields the rules that set ``txn.bare``, and ``txn.bare_to`` to its backend in the Ingress maps."""
+def parameter_rules(exact: str, prefix: str, regex_lookups: Sequence[str]) -> Iterator[str]:
+    """Yields the rules that keep a path's parameters from leading it past a backend that restricts access.
+
+    ``exact`` and ``prefix`` are the Ingress maps. ``regex_lookups`` set ``txn.bare_to`` from ``txn.bare``.
+    """
     strip = 'regsub(";[^/]*",,g),regsub("/[.](?![^/])",/,g),regsub(/+,/,g)'
-    yield f"http-request set-var(txn.bare) 'var(txn.plain),{strip}' if {{ var(txn.plain) -m sub ; }}"
-    yield f"http-request set-var(txn.bare_key) var(txn.bare),url_enc,regsub(%2F,/,g) if {HAS_PARAMETERS}"
     lookup = "http-request set-var(txn.bare_to) var(txn.site),concat(,txn.bare_key"
-    yield f"{lookup}),map_str({exact}) if {HAS_PARAMETERS}"
-    yield f"{lookup},/),map_beg({prefix}) if {HAS_PARAMETERS} !{{ var(txn.bare_to) -m found }}"
+    lookups = (
+        f"http-request set-var(txn.bare_key) var(txn.bare),url_enc,regsub(%2F,/,g) if {HAS_PARAMETERS}",
+        f"{lookup}),map_str({exact}) if {HAS_PARAMETERS}",
+        f"{lookup},/),map_beg({prefix}) if {HAS_PARAMETERS} !{{ var(txn.bare_to) -m found }}",
+        *regex_lookups,
+    )
+    is_guarded = f"{HAS_PARAMETERS} {{ var(txn.bare_to),map_str({GUARDED_MAP}) -m found }}"
+    refusal = (
+        f"http-request return status 403 if {is_guarded} !{{ var(txn.bare_to),strcmp(txn.backend) eq 0 }}"
+    )
 
+    yield f"http-request set-var(txn.bare) 'var(txn.plain),{strip}' if {{ var(txn.plain) -m sub ; }}"
+    yield from lookups
+    # /login;jsessionid=1 has only one other reading, so its backend can take it if that skips no restriction.
+    # A pattern would not rewrite it.
+    yield (
+        f"http-request set-var(txn.backend) var(txn.bare_to) if {is_guarded} "
+        "{ path -m reg '^[^;%]*;[^/%]*$' } "
+        f"!{{ var(txn.backend),map_str({GUARDED_MAP}) -m found }} !{{ var(txn.regex) -m found }}"
+    )
+    yield refusal
 
-def guarded_backend_rule() -> str:
-    """Returns the rule that refuses a path whose parameters lead it past a backend that restricts access."""
-    is_guarded = f"{{ var(txn.bare_to),map_str({GUARDED_MAP}) -m found }}"
-    return f"http-request return status 403 if {is_guarded} !{{ var(txn.bare_to),strcmp(txn.backend) eq 0 }}"
+    # Tomcat drops the parameters before it decodes the path, so an encoded slash does not end them.
+    yield f"http-request unset-var(txn.bare_to) if {HAS_PARAMETERS}"
+    yield (f"http-request set-var(txn.bare) 'path,regsub(\";[^/]*\",,g),url_dec,{strip}' if {HAS_PARAMETERS}")
+    yield from lookups
+    yield refusal

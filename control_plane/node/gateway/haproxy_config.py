@@ -399,10 +399,8 @@ def _render_http_routing(
         if regex_sites := _regex_sites(plan):
             yield from (f"    {line}" for line in paths.map_lookup_rules(regex_sites))
         if any(backend.is_guarded for backend in plan.backends):
-            parameter_rules = (
-                *normalization.bare_path_rules("normal-exact.map", "normal-prefix.map"),
-                *paths.bare_lookup_rules(regex_sites),
-                normalization.guarded_backend_rule(),
+            parameter_rules = normalization.parameter_rules(
+                "normal-exact.map", "normal-prefix.map", tuple(paths.bare_lookup_rules(regex_sites))
             )
             yield from (f"    {line}" for line in parameter_rules)
         yield from (f"    {line}" for line in plan.canaries)

@@ -41,4 +41,22 @@ def test_parameters_do_not_lead_past_a_protected_path(proxy: Proxy, annotations:
     )
     for path in ("/app;x/admin", "/app/admin;x/y", "/;x/app/admin", "/app/.;/admin", "/app%3Bx/%61dmin"):
         assert proxy.pod(path) == "403", path
+    # Tomcat drops the parameters before it decodes the path, unless a proxy has decoded it.
+    for path in ("/app;x%2Fy/admin", "/;%2fx/app/%61dmin;%2F", "/app;x%2Fadmin", "/app/admin;jsessionid=1"):
+        assert proxy.pod(path) == "403", path
+    assert proxy.pod("/app/open/a;next=%2Fhome") == "c"
     assert [proxy.pod(path) for path in ("/app;x/other", "/app/open/a;jsessionid=1")] == ["a", "c"]
+
+
+def test_session_id_after_a_protected_path_leads_to_that_path(proxy: Proxy) -> None:
+    """Servlet containers redirect clients that have no cookie yet to such URLs."""
+    login = {"allowlist_source_range": "127.0.0.1"}
+    proxy.serve_ingresses_and_gateways(
+        ingress("h.example", "/"),
+        ingress("h.example", "/login", "b", **login),
+        ingress("closed.example", "/", **CLOSED),
+        ingress("closed.example", "/login", "b", **login),
+    )
+    assert proxy.pod("/login;jsessionid=1") == "b"
+    assert {proxy.pod(path) for path in ("/login;x/y", "/;x/login", "/;x%2Flogin")} == {"403"}
+    assert proxy.pod("/login;jsessionid=1", "closed.example") == "403"
