@@ -1,13 +1,19 @@
-"""Exclusive hosts and endpoint changes, with a real API server, controller manager, gateway and HAProxy."""
+"""Hosts, auth URLs and endpoint changes, with a real API server, controller manager, gateway and HAProxy."""
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from typing import Any
 
 from control_plane.lib.gateway.host_ownership import OWNED_HOSTS, RECORDED
-from control_plane.lib.gateway.ingress_classes import EXCLUSIVE_HOSTS, SHARED_HOSTS
-from tests.component.gateway.ingress_environment import IngressEnvironment, ingress_path
+from control_plane.lib.gateway.ingress_classes import (
+    AUTH_URL_HOSTS,
+    EXCLUSIVE_HOSTS,
+    RESTRICT_AUTH_URLS,
+    SHARED_HOSTS,
+)
+from tests.component.gateway.ingress_environment import IngressEnvironment, Pod, ingress_path
 from tests.component.gateway.objects import condition_states, gateway
 from tests.support.waiting import eventually
 
@@ -56,6 +62,43 @@ def test_host_stays_with_its_first_namespace_until_it_is_shared(ingress_env: Ing
     eventually(
         lambda: not annotations_of("shop") and RECORDED not in annotations_of("kube-system"), "removal"
     )
+
+
+def test_auth_url_reaches_only_its_own_services_and_the_listed_hosts(ingress_env: IngressEnvironment) -> None:
+    env, admin, services = ingress_env, ingress_env.admin, "/api/v1/namespaces/default/services"
+    listed, unlisted = env.pod("listed"), env.pod("unlisted")
+    patch = {"metadata": {"annotations": {RESTRICT_AUTH_URLS: "true", AUTH_URL_HOSTS: listed.address}}}
+    assert admin.merge_patch(f"{NETWORKING}/ingressclasses/kubeforge", patch).status == 200
+    env.create_service("app", env.pod("app"))
+    external = {"type": "ExternalName", "externalName": unlisted.address}
+    assert admin.post(services, {"metadata": {"name": "external"}, "spec": external}).status == 201
+    refused = {
+        "address": unlisted.address,
+        "number": str(int(ipaddress.ip_address(unlisted.address))),
+        "external": "external.default.svc.cluster.local",
+        "foreign": "auth.shop.svc.cluster.local",
+        "variable": "$host",
+        "user": f"{listed.address}:8080@{unlisted.address}",
+        "own": "auth.default.svc",  # It does not exist yet.
+    }
+    for name, host in {**refused, "listed": listed.address}.items():
+        annotations = {"nginx.ingress.kubernetes.io/auth-url": f"http://{host}:8080/check"}
+        env.create_ingress(name, rules(f"{name}.example", "app"), **annotations)
+    env.wait_for_response_from("listed.example", "/", "app")
+    assert {name: env.send_request(f"{name}.example")[0] for name in refused} == dict.fromkeys(refused, 403)
+
+    # No kube-proxy runs, so the pod listens on the cluster IP itself.
+    service = admin.post(services, {"metadata": {"name": "auth"}, "spec": {"ports": [{"port": 8080}]}}).json
+    env.space.ip(f"addr add {service['spec']['clusterIP']} dev lo")
+    own = Pod(env.space, "own", service["spec"]["clusterIP"])
+    try:
+        env.wait_for_response_from("own.example", "/", "app")
+        assert own.received_requests[-1].path == "/check"
+        assert admin.merge_patch(f"{services}/auth", {"spec": external}).status == 200
+        eventually(lambda: env.send_request("own.example")[0] == 403, "the refusal", passing=(OSError,))
+    finally:
+        own.end()
+    assert listed.received_requests and not unlisted.received_requests
 
 
 def test_endpoints_and_unused_services_change_without_a_compilation(ingress_env: IngressEnvironment) -> None:
