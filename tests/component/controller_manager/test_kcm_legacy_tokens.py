@@ -7,7 +7,7 @@ from pathlib import Path
 
 from control_plane.api.legacy_tokens import INVALID_SINCE, TRACKING_CONFIG_MAP
 from tests.component.controller_manager.manager import Manager
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 NAMESPACE = "/api/v1/namespaces/default"
 TRACKING = f"/api/v1/namespaces/kube-system/configmaps/{TRACKING_CONFIG_MAP}"

@@ -85,7 +85,8 @@ def test_auth_url_reaches_only_its_own_services_and_the_listed_hosts(ingress_env
         annotations = {"nginx.ingress.kubernetes.io/auth-url": f"http://{host}:8080/check"}
         env.create_ingress(name, rules(f"{name}.example", "app"), **annotations)
     env.wait_for_response_from("listed.example", "/", "app")
-    assert {name: env.send_request(f"{name}.example")[0] for name in refused} == dict.fromkeys(refused, 403)
+    for name in refused:
+        eventually(lambda name=name: env.send_request(f"{name}.example")[0] == 403, name, passing=(OSError,))
 
     # No kube-proxy runs, so the pod listens on the cluster IP itself.
     service = admin.post(services, {"metadata": {"name": "auth"}, "spec": {"ports": [{"port": 8080}]}}).json
