@@ -96,3 +96,25 @@ def test_killed_rollout_continues_in_the_next_run(cluster: Cluster) -> None:
     print(cluster.up())
     assert {cluster.get("node", name)["status"]["capacity"]["pods"] for name in WORKERS} == {"80"}
     cluster.kubeforge("plan", seconds=300)
+
+
+def test_bad_setting_is_reverted_although_up_was_killed_during_its_checks(cluster: Cluster) -> None:
+    before = cluster.on("w1", "cat /var/lib/kubelet/config.yaml")
+    set_max_pods(cluster, 80, w1={"eviction_hard": {"nodefs.available": "900Ti"}})
+    kill_at_random_step(cluster, "up", after="w1: watching for", steps=1)
+    assert "900Ti" in cluster.on("w1", "cat /var/lib/kubelet/config.yaml")
+    assert "the previous configuration is restored" in cluster.kubeforge("up", seconds=600, expect=7).stderr
+    assert cluster.on("w1", "cat /var/lib/kubelet/config.yaml") == before
+    set_max_pods(cluster, 80)
+    cluster.up()
+
+
+def test_worker_that_disagrees_with_the_cluster_is_repaired(cluster: Cluster) -> None:
+    files = "/etc/kubernetes/kubelet.conf /var/lib/kubelet/config.yaml"
+    before, kubeconfig = cluster.on("w2", f"cat {files}"), cluster.kubeconfig.read_text()
+    cluster.on(
+        "w2", f"sed -i -e s/{PREFIX}.11:6443/{PREFIX}.22:22/ -e s/cluster.local/other.internal/ {files}"
+    )
+    changes = cluster.changes(cluster.up())
+    assert [name for name, count in changes.items() if count] == ["w2"]
+    assert (cluster.on("w2", f"cat {files}"), cluster.kubeconfig.read_text()) == (before, kubeconfig)
