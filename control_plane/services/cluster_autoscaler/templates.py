@@ -5,10 +5,12 @@ Source: k8s.io/autoscaler/cluster-autoscaler/simulator (node templates from node
 
 from __future__ import annotations
 
+import collections
+import statistics
 from collections.abc import Iterable, Sequence
 from typing import cast
 
-from control_plane.api import v1
+from control_plane.api import quantity, v1
 from control_plane.api.meta import Object, is_condition_true, labels_of, name_of, namespace_of, uid_of
 from control_plane.controller_manager.workload import daemonset_plan
 from control_plane.scheduler.pod_info import PodInfo, parse
@@ -30,10 +32,34 @@ def find_node_template(pool: Pool, nodes: Sequence[v1.Node]) -> tuple[Object, v1
         node for node in ready_nodes if instance_type and labels_of(node).get(_TYPE) == instance_type
     ]
     if similar_nodes:
-        return similar_nodes[0]["status"]["allocatable"], similar_nodes[0]
+        return _median_allocatable(similar_nodes), _typical_node(similar_nodes)
     if pool.allocatable and ready_nodes:
-        return {**ready_nodes[0]["status"]["allocatable"], **pool.allocatable}, ready_nodes[0]
+        return _median_allocatable(ready_nodes) | pool.allocatable, _typical_node(ready_nodes)
     return None
+
+
+def _median_allocatable(nodes: Sequence[v1.Node]) -> Object:
+    """Returns the median of each resource, because each kubelet reports its own and may be wrong."""
+    amounts = collections.defaultdict[str, list[str]](list)
+    for node in nodes:
+        for resource, amount in (node["status"].get("allocatable") or {}).items():
+            amounts[resource].append(amount)
+    # Nodes that lack a resource count as having the least of it.
+    rank = (len(nodes) - 1) // 2
+    return {
+        resource: sorted(values, key=quantity.parse, reverse=True)[rank]
+        for resource, values in amounts.items()
+        if len(values) > rank
+    }
+
+
+def _typical_node(nodes: Sequence[v1.Node]) -> v1.Node:
+    """Returns the first Node that has the most common platform and features."""
+    traits = [
+        (*map(labels_of(node).get, _SHARED), *(node["status"].get("declaredFeatures") or ()))
+        for node in nodes
+    ]
+    return nodes[traits.index(statistics.mode(traits))]
 
 
 def build_template_node(machine: Machine, allocatable: Object, like: v1.Node) -> v1.Node:
