@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import yaml
 
+from control_plane.api import yamltext
 from kubeforge import errors
 from kubeforge.config import upstream
 from kubeforge.inventory import model
@@ -43,6 +43,7 @@ for file in {paths}; do
 done
 true
 """
+_MAX_FILES = 200
 _REFERENCE_KEYS = frozenset(
     {"path", "kubeConfigFile", "certificate-authority", "client-certificate", "client-key", "tokenFile"}
 )
@@ -136,10 +137,13 @@ def _read_survey(machine: model.Machine, shell: Shell) -> Survey:
 
 
 def parse_mapping(content: bytes | str) -> dict[str, Any]:
-    """Return a YAML or JSON mapping. Other content, such as a certificate, gives an empty one."""
+    """Return a YAML or JSON mapping. Other content, such as a certificate, gives an empty one.
+
+    The parser is that of Kubernetes, which limits what aliases expand to.
+    """
     try:
-        parsed_document = yaml.safe_load(content)
-    except (yaml.YAMLError, ValueError):
+        parsed_document = yamltext.load(content.encode() if isinstance(content, str) else content)
+    except ValueError:
         return {}
     return parsed_document if isinstance(parsed_document, dict) else {}
 
@@ -258,6 +262,8 @@ def _read_referenced_files(
     pending_paths |= {ca_key_path(path) for name, path in flag_files if name.endswith("ca-file")}
     files: dict[str, bytes] = {}
     while pending_paths:
+        if len(files) + len(pending_paths) > _MAX_FILES:
+            raise ValueError(f"one of them refers to more than {_MAX_FILES} files")
         contents = _read_files(shell, [shlex.quote(host_path_of(path)) for path in sorted(pending_paths)])
         new_files = {
             path: contents[host_path_of(path)] for path in pending_paths if host_path_of(path) in contents

@@ -18,5 +18,6 @@ class ActionModule(RemoteAction):
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         if self._task.check_mode:
             return {"changed": False, "skipped": True, "msg": "scripts do not run in check mode"}
-        result = self.remote(arguments, variables)
+        # Conditions such as `changed_when` read the output even if the step has failed.
+        result: dict[str, Any] = {"stdout": "", "stderr": ""} | self.remote(arguments, variables)
         return result | {"failed": True, "msg": "non-zero return code"} if result.get("rc") else result
