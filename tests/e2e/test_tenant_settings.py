@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from tests import gateways
 from tests.e2e.cluster import Cluster, Object, copy_inventory, eventually, service, web_deployment
+from tests.support import gateways
 
 PREFIX = "10.82.57"
 
