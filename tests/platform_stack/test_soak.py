@@ -23,6 +23,8 @@ from tests.platform_stack.products import cert_manager
 
 _SOAK_SECONDS = 60 * float(os.environ.get("SOAK_MINUTES") or 120)
 _SECONDS_PER_PASS = 30
+#: etcd's memory rises for about 20 minutes and then drops, so only a longer run shows its trend.
+_ETCD_CYCLES_SECONDS = 90 * 60
 #: Stalls with at least 250 ms of CPU time.
 _BUSY_STALL = r"stalled for .* \((0\.(2[5-9]|[3-9])|[1-9])[0-9.]* s of CPU\)"
 #: Those that a service causes itself, by idle work or by serving its metrics.
@@ -70,6 +72,8 @@ def soak(site: Site, seconds: float, record: Path) -> None:
         if series[2] != "PID":
             print(*series, *(f"{median:.0f}" for median in usage.medians(values)), sep="\t")
     print(*site.journal_lines(_BUSY_STALL, since=started_at), sep="\n")
+    if seconds < _ETCD_CYCLES_SECONDS:
+        del steady["cp1", "etcd", "memory KiB"]
     assert [series for series, values in steady.items() if usage.keeps_growing(series[2], values)] == []
     assert site.journal_lines(f"Traceback|{_AVOIDABLE_STALL}", since=started_at) == []
     assert failed_passes == []

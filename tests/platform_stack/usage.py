@@ -77,4 +77,5 @@ def keeps_growing(what: str, samples: Sequence[float]) -> bool:
         return len(set(samples)) > 1
     first, second, third = medians(samples)
     amount, share = _TOLERANCES[what]
-    return first < second < third and third - first > max(amount, share * first)
+    # A cache that has filled up by the second third is no leak.
+    return min(second - first, third - second) > max(amount, share * first) / 2
