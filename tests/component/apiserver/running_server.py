@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -29,12 +29,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control_plane.api import certificate_names
 from tests.ports import free_port
-from tests.support import certs
+from tests.support import certs, short_periods
 
 _PEM = serialization.Encoding.PEM
 _START_SECONDS = 120
 _ROOT = Path(__file__).parents[3]
 _USAGES = {"server": ExtendedKeyUsageOID.SERVER_AUTH, "client": ExtendedKeyUsageOID.CLIENT_AUTH}
+#: ``periods`` of a server that notices changed certificate files within a second.
+QUICK_TLS_RELOAD = {"control_plane.apiserver.server.server.REFRESH_INTERVAL": 0.1}
 
 
 class Authority:
@@ -326,10 +328,13 @@ class Launcher:
             "kubelet-preferred-address-types": "InternalIP,ExternalIP,Hostname",
         }
 
-    def spawn(self, port: int, arguments: list[str]) -> subprocess.Popen[bytes]:
+    def spawn(
+        self, port: int, arguments: list[str], periods: Mapping[str, float] | None = None
+    ) -> subprocess.Popen[bytes]:
+        program = short_periods.command("control_plane.apiserver", periods) if periods else self.program
         with (self.folder / f"apiserver-{port}.log").open("ab") as log:
             return subprocess.Popen(
-                [*self.program, *arguments],
+                [*program, *arguments],
                 stdout=log,
                 stderr=log,
                 cwd=_ROOT,
@@ -337,13 +342,19 @@ class Launcher:
                 env={**os.environ, "KUBEFORGE_APISERVER_WORKERS": "1", "PYTHONPATH": str(_ROOT)},
             )
 
-    def __call__(self, *, wait: bool = True, **flags: str | None) -> RunningServer:
-        """``flags`` override the usual ones (underscores for dashes); ``None`` leaves a flag out."""
+    def __call__(
+        self, *, wait: bool = True, periods: Mapping[str, float] | None = None, **flags: str | None
+    ) -> RunningServer:
+        """``flags`` override the usual ones (underscores for dashes); ``None`` leaves a flag out.
+
+        ``periods`` replaces constants that have no flag; see `tests/support/short_periods.py`.
+        """
         port = int(flags.pop("secure_port", None) or free_port())
         merged: dict[str, str | None] = {**self.flags(port)}
         merged |= {name.replace("_", "-"): value for name, value in flags.items()}
         arguments = [f"--{name}={value}" for name, value in merged.items() if value is not None]
-        server = RunningServer(self.authority, self.folder, port, self.spawn(port, arguments), arguments)
+        process = self.spawn(port, arguments, periods)
+        server = RunningServer(self.authority, self.folder, port, process, arguments)
         self.servers.append(server)
         if wait:
             wait_ready(server)

@@ -18,7 +18,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.component.apiserver.running_server import Authority, Client, Launcher, RunningServer, wait_ready
+from tests.component.apiserver.running_server import (
+    QUICK_TLS_RELOAD,
+    Authority,
+    Client,
+    Launcher,
+    RunningServer,
+    wait_ready,
+)
 from tests.component.conftest import Etcd
 
 
@@ -166,7 +173,7 @@ def test_renewed_serving_certificate_is_reloaded_without_restart(launch: Launche
     certificate, key = tmp_path / "tls.crt", tmp_path / "tls.key"
     shutil.copy(first[0], certificate)
     shutil.copy(first[1], key)
-    server = launch(tls_cert_file=str(certificate), tls_private_key_file=str(key))
+    server = launch(periods=QUICK_TLS_RELOAD, tls_cert_file=str(certificate), tls_private_key_file=str(key))
     second = server.authority.issue("second", usage="server")
     shutil.copy(second[0], certificate)
     shutil.copy(second[1], key)

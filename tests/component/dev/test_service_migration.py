@@ -14,10 +14,12 @@ from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.config import families
+from kubeforge.dev import launch
 from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves, workloads
 from kubeforge.stages.builtin_objects import admin_client, applying, manifests, pruning
 from kubeforge.state import local as states
 from tests.e2e.cluster import service, workload
+from tests.support import short_periods
 from tests.support.waiting import eventually
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
 
@@ -73,7 +75,12 @@ class Site:
 
 
 @pytest.fixture
-def site(start, tmp_path) -> Site:
+def site(start, tmp_path, monkeypatch) -> Site:
+    # Timestamps have whole seconds, so the new default ServiceCIDR is still younger than every pod.
+    command = short_periods.command(
+        "control_plane.dev", {"control_plane.controller_manager.service.cidrs._GRACE": 2}
+    )
+    monkeypatch.setattr(launch, "command_line", lambda options, *extra: [*command, *extra, *options.flags()])
     site = Site(*start(nodes=2), tmp_path)
     site.kubectl.apply(workload("Deployment", "web", TEMPLATE, replicas=3))
     site.kubectl.apply(

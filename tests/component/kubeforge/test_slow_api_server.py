@@ -8,12 +8,16 @@ from control_plane.client import config, rest
 from kubeforge.stages.builtin_objects import admin_client
 
 
-async def test_up_waits_for_slow_apiserver_readyz_response():
+async def test_up_waits_for_slow_apiserver_readyz_response(monkeypatch):
     requests = []
+    loop = asyncio.get_running_loop()
+    real_time = loop.time
 
     async def readyz(request):
         requests.append(request.path)
-        await asyncio.sleep(6)
+        # Six seconds pass at once. A client timeout that is due by then fires before the response is sent.
+        monkeypatch.setattr(loop, "time", lambda: real_time() + 6)
+        await asyncio.sleep(0.1)
         return web.Response(text="ok")
 
     async with (

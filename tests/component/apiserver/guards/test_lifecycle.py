@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.component.apiserver.running_server import Authority, Launcher, RunningServer, pod
+from tests.component.apiserver.running_server import QUICK_TLS_RELOAD, Authority, Launcher, RunningServer, pod
 
 
 def _start_stalled_create(
@@ -123,7 +123,7 @@ def test_sni_certificates_are_selected_by_name_and_reloaded(launch: Launcher, tm
     _, first, first_key = _issue_serving_certificate(tmp_path, "first.example.com")
     _, second, second_key = _issue_serving_certificate(tmp_path, "second.example.com")
     pair = f"{first},{first_key}:*.example.com"
-    server = launch(tls_sni_cert_key=pair)
+    server = launch(periods=QUICK_TLS_RELOAD, tls_sni_cert_key=pair)
     assert _served_certificate_subject(server, "api.example.com") == "CN=first.example.com"
     assert _served_certificate_subject(server, "other.example.org") == "CN=kube-apiserver"
     assert _served_certificate_subject(server, None) == "CN=kube-apiserver"
