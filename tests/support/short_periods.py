@@ -13,8 +13,10 @@ import sys
 from collections.abc import Mapping
 
 
-def command(module: str, periods: Mapping[str, float]) -> list[str]:
+def command(module: str, periods: Mapping[str, float] | None) -> list[str]:
     """Replaces `python -m MODULE`. ``periods`` has the full names of constants, and their new values."""
+    if not periods:
+        return [sys.executable, "-m", module]
     return [sys.executable, "-P", __file__, json.dumps(dict(periods)), module]
 
 

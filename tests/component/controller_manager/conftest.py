@@ -12,10 +12,20 @@ from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixt
 
 
 @pytest.fixture(scope="module")
-def manager(launcher: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Manager]:  # noqa: F811
+def periods() -> dict[str, float]:
+    """The constants to replace in the ``manager``. A test file can override this fixture."""
+    return {}
+
+
+@pytest.fixture(scope="module")
+def manager(
+    launcher: Any,  # noqa: F811
+    tmp_path_factory: pytest.TempPathFactory,
+    periods: dict[str, float],
+) -> Iterator[Manager]:
     server = launcher()
     running_manager = Manager(server, tmp_path_factory.mktemp("kcm"))
-    running_manager.start()
+    running_manager.start(periods=periods)
     try:
         yield running_manager
     finally:

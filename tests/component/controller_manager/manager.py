@@ -10,9 +10,8 @@ import asyncio
 import contextlib
 import signal
 import subprocess
-import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -25,7 +24,7 @@ from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Client
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
-from tests.support import certs
+from tests.support import certs, short_periods
 from tests.support.waiting import poll_interval
 
 _ROOT = Path(__file__).parents[3]
@@ -43,11 +42,11 @@ class Manager:
     def log(self) -> str:
         return (self.folder / "kcm.log").read_text()
 
-    def start(self, *flags: str) -> None:
+    def start(self, *flags: str, periods: Mapping[str, float] | None = None) -> None:
         self.port = free_port()
         ca = self.server.authority.cafile
         command = [
-            *(sys.executable, "-m", "control_plane.controller_manager"),
+            *short_periods.command("control_plane.controller_manager", periods),
             f"--kubeconfig={self.server.kubeconfig('system:kube-controller-manager', 'system:test')}",
             *("--bind-address=127.0.0.1", f"--secure-port={self.port}", f"--client-ca-file={ca}"),
             *("--cluster-cidr=10.244.0.0/16", "--allocate-node-cidrs=true", f"--root-ca-file={ca}"),

@@ -29,6 +29,12 @@ PARAMETERS = {
 }
 
 
+@pytest.fixture(scope="module")
+def periods() -> dict[str, float]:
+    """The CRDs are created after the controller has started, so it finds them only by polling."""
+    return {"control_plane.controller_manager.snapshot.controller._POLL_SECONDS": 0.5}
+
+
 @pytest.fixture
 async def driver(cluster: Cluster) -> AsyncIterator[GroupController]:
     inventory = load.load(ROOT / "inventories/local.yml")

@@ -68,8 +68,9 @@ def test_watch_holds_seats_until_its_initial_events_are_sent(launch: Launcher) -
         assert metric(server, "current_executing_seats") == 0
 
 
-def test_watch_that_is_not_read_returns_its_seats_and_stays_open(apiserver: RunningServer) -> None:
-    server = with_large_objects(apiserver)
+def test_watch_that_is_not_read_returns_its_seats_and_stays_open(launch: Launcher) -> None:
+    periods = {"control_plane.apiserver.filters.flowcontrol.filter._MAX_WAIT_SECONDS": 2}
+    server = with_large_objects(launch(periods=periods))
     with watch(server) as response:
         wait_until_seats_are_free(server)
         for _ in range(_COUNT):
