@@ -11,14 +11,14 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
+from tests.support import short_periods
 from tests.support.waiting import eventually
 
 NODE = "node-under-test"
@@ -178,7 +178,8 @@ class Node:
             "authentication": {"x509": {"clientCAFile": str(server.authority.cafile)}},
         }
 
-    def start(self, *flags: str) -> None:
+    def start(self, *flags: str, periods: Mapping[str, float] | None = None) -> None:
+        """``periods`` replaces constants that have no setting; see `tests/support/short_periods.py`."""
         path = self.folder / "config.yaml"
         path.write_text(json.dumps(self.config))
         arguments = [
@@ -193,7 +194,7 @@ class Node:
         ]
         with (self.folder / "kubelet.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "control_plane.node.kubelet", *arguments],
+                [*short_periods.command("control_plane.node.kubelet", periods), *arguments],
                 stdout=log,
                 stderr=log,
                 cwd=_ROOT,

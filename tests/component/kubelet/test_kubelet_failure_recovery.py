@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -109,13 +110,24 @@ def node_condition(node: Node, kind: str) -> dict[str, Any]:
     return next((entry for entry in status.get("conditions", ()) if entry["type"] == kind), {})
 
 
+@pytest.fixture
+def quick_runtime_checks(node: Node) -> Iterator[None]:
+    """Restarts the kubelet so that it reports a silent runtime after 3 seconds instead of 30."""
+    health, before = "control_plane.node.kubelet.runtime.health", dict(node.config)
+    node.stop()
+    node.config |= {"runtimeRequestTimeout": "10s", "nodeStatusUpdateFrequency": "1s"}
+    node.start(periods={f"{health}._DOWN_SECONDS": 3, f"{health}._HEALTHY_POLL_SECONDS": 0.5})
+    yield
+    node.stop()
+    node.config = before
+    node.start()
+
+
+@pytest.mark.usefixtures("quick_runtime_checks")
 @pytest.mark.parametrize("blow", [signal.SIGKILL, signal.SIGSTOP])
 def test_kubelet_survives_and_reports_dead_or_hung_runtime(
     node: Node, containerd: Containerd, blow: signal.Signals
 ) -> None:
-    node.stop()
-    node.config["runtimeRequestTimeout"] = "10s"
-    node.start()
     node.create("steadfast", {"containers": [{"name": "main", "command": SLEEP}]})
     before, kubelet = container_statuses(node.wait_ready("steadfast"))[0], node.process
     containerd.process.send_signal(blow)
@@ -128,7 +140,6 @@ def test_kubelet_survives_and_reports_dead_or_hung_runtime(
         else:
             containerd.process.wait(60)
             containerd.start()
-        del node.config["runtimeRequestTimeout"]
     eventually(lambda: node_condition(node, "Ready").get("status") == "True", "the node is Ready again")
     node.create("later", {"containers": [{"name": "main", "command": SLEEP}]})
     node.wait_ready("later")

@@ -170,6 +170,25 @@ def test_cdi_devices_unsupported_by_runtime_are_named_in_pod_status(node: Node, 
     driver.cdi = []
 
 
+@pytest.fixture
+def quick_slice_cleanup(node: Node, driver: ClaimDriver) -> Iterator[None]:
+    """Restarts the kubelet so that it waits 1 second for a stopped driver instead of 30."""
+    manager = "control_plane.node.kubelet.resource_claims.manager"
+    node.stop()
+    # A kubelet that starts deletes every slice of its node. That must be over before the test creates one.
+    pool = {"name": "p", "generation": 1, "resourceSliceCount": 1}
+    stale = {"metadata": {"name": "stale"}, "spec": {"driver": "a.example", "nodeName": NODE, "pool": pool}}
+    assert node.server.admin.post(f"{GROUP}/resourceslices", stale).status == 201
+    driver.registration_statuses.clear()
+    node.start(periods={f"{manager}._DRIVER_ABSENT_SECONDS": 1, f"{manager}._CLEANUP_INTERVAL_SECONDS": 0.2})
+    eventually(lambda: not node.object(f"{GROUP}/resourceslices/stale"), "the stale slice is gone")
+    eventually(lambda: driver.registration_statuses, "the driver is registered")
+    yield
+    node.stop()
+    node.start()
+
+
+@pytest.mark.usefixtures("quick_slice_cleanup")
 def test_resource_slices_are_deleted_when_dra_driver_stops(node: Node, driver: ClaimDriver) -> None:
     pool = {"name": "p", "generation": 1, "resourceSliceCount": 1}
     spec = {"driver": NAME, "nodeName": NODE, "pool": pool, "devices": [{"name": "card0"}]}
