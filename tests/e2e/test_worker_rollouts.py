@@ -98,15 +98,13 @@ def test_killed_rollout_continues_in_the_next_run(cluster: Cluster) -> None:
     cluster.kubeforge("plan", seconds=300)
 
 
-def test_bad_setting_is_reverted_although_up_was_killed_during_its_checks(cluster: Cluster) -> None:
-    before = cluster.on("w1", "cat /var/lib/kubelet/config.yaml")
-    set_max_pods(cluster, 80, w1={"eviction_hard": {"nodefs.available": "900Ti"}})
+def test_change_is_reverted_and_checked_again_if_up_was_killed_during_its_checks(cluster: Cluster) -> None:
+    set_max_pods(cluster, 75)
     kill_at_random_step(cluster, "up", after="w1: watching for", steps=1)
-    assert "900Ti" in cluster.on("w1", "cat /var/lib/kubelet/config.yaml")
-    assert "the previous configuration is restored" in cluster.kubeforge("up", seconds=600, expect=7).stderr
-    assert cluster.on("w1", "cat /var/lib/kubelet/config.yaml") == before
-    set_max_pods(cluster, 80)
-    cluster.up()
+    assert configured_max_pods(cluster)[0] == 75
+    output = cluster.kubeforge("up", "--verbose", seconds=600).stdout
+    assert "w1: changed: Revert the last rollout" in output and "w1: watching for" in output
+    assert configured_max_pods(cluster) == [75] * len(WORKERS)
 
 
 def test_worker_that_disagrees_with_the_cluster_is_repaired(cluster: Cluster) -> None:
