@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of
+from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 from kubeforge.stages.addons import kinds, object_order, objects, server_side_apply
@@ -56,18 +56,21 @@ async def plan_removals(
         if objects.LABEL not in labels_of(obj):
             removals.append(Removal(key, resource, "somebody else recreated it"))
             continue
-        contained_keys: list[objects.Key] = []
+        contents: dict[objects.Key, Object] = {}
         if (key.group, key.kind) == objects.NAMESPACE:
-            contained_keys = await _list_namespace_objects(api, served_kinds, key.name)
+            contents = await _list_namespace_objects(api, served_kinds, key.name)
         elif (key.group, key.kind) == objects.CRD:
-            contained_keys = await _list_custom_resources(api, served_kinds, obj)
-        removals.append(
-            Removal(
-                key,
-                resource,
-                _reason_to_keep([child for child in contained_keys if child not in deleted_keys]),
-            )
-        )
+            contents = await _list_custom_resources(api, served_kinds, obj)
+        # An owner among the contents is judged itself.
+        settled_keys = deleted_keys | contents.keys()
+        foreign_keys = [
+            child_key
+            for child_key, child in contents.items()
+            if child_key not in deleted_keys
+            and not _is_disposable(child_key, child)
+            and not await _follows_its_owners(api, served_kinds, child, settled_keys)
+        ]
+        removals.append(Removal(key, resource, _reason_to_keep(foreign_keys)))
     return removals
 
 
@@ -81,43 +84,63 @@ def _reason_to_keep(foreign_keys: list[objects.Key]) -> str:
     return f"it contains objects that do not belong to this add-on: {names}{suffix}"
 
 
+async def _follows_its_owners(
+    api: rest.Client, served_kinds: kinds.DiscoveryCache, obj: Object, settled_keys: set[objects.Key]
+) -> bool:
+    """Return whether an object has owners, and each of them is gone or among `settled_keys`."""
+    references = obj["metadata"].get("ownerReferences") or ()
+    try:
+        for reference in references:
+            group = reference["apiVersion"].rpartition("/")[0]
+            if (resource := await served_kinds.resource_for_group_kind(group, reference["kind"])) is None:
+                return False
+            namespace = namespace_of(obj) if resource.namespaced else ""
+            key = objects.Key(group, reference["kind"], namespace, reference["name"])
+            owner = (
+                None if key in settled_keys else await server_side_apply.get_live_object(api, resource, key)
+            )
+            if owner and owner["metadata"]["uid"] == reference["uid"] and not is_deleting(owner):
+                return False
+    except api_errors.StatusError:
+        return False  # The object's author chose the reference, and it may be invalid.
+    return bool(references)
+
+
 async def _list_namespace_objects(
     api: rest.Client, served_kinds: kinds.DiscoveryCache, name: str
-) -> list[objects.Key]:
-    """Return the objects that users put in a namespace. Owned objects follow their owner."""
-    return [
-        key
+) -> dict[objects.Key, Object]:
+    return {
+        key: obj
         for resource in await served_kinds.namespaced_resources()
         if resource.kind not in _TRANSIENT_KINDS
-        for key in await _list_keys(api, resource, name)
-        if (key.kind, key.name) not in _AUTO_CREATED_OBJECTS
-    ]
+        for key, obj in (await _list_keys(api, resource, name)).items()
+    }
 
 
 async def _list_custom_resources(
     api: rest.Client, served_kinds: kinds.DiscoveryCache, crd: Object
-) -> list[objects.Key]:
+) -> dict[objects.Key, Object]:
     resource = await served_kinds.resource_for_group_kind(crd["spec"]["group"], crd["spec"]["names"]["kind"])
-    return await _list_keys(api, resource) if resource else []
+    return await _list_keys(api, resource) if resource else {}
 
 
 async def _list_keys(
     api: rest.Client, resource: GroupVersionResource, namespace: str = ""
-) -> list[objects.Key]:
+) -> dict[objects.Key, Object]:
+    """Return the keys of a resource's objects, each with its object."""
     try:
         items = (await api.list(resource, namespace)).items
     except api_errors.StatusError as error:
         # Only a resource that is not served or not listable is empty. An unavailable one may hold user data.
         if error.code in (404, 405):
-            return []
+            return {}
         raise
-    return [
-        objects.Key(
-            resource.group, resource.kind, obj["metadata"].get("namespace", ""), obj["metadata"]["name"]
-        )
-        for obj in items
-        if not is_deleting(obj) and not obj["metadata"].get("ownerReferences") and not _is_left_by_helm(obj)
-    ]
+    return {objects.Key(resource.group, resource.kind, namespace_of(obj), name_of(obj)): obj for obj in items}
+
+
+def _is_disposable(key: objects.Key, obj: Object) -> bool:
+    is_automatic = not key.group and (key.kind, key.name) in _AUTO_CREATED_OBJECTS
+    return is_automatic or is_deleting(obj) or _is_left_by_helm(obj)
 
 
 def _is_left_by_helm(obj: Object) -> bool:

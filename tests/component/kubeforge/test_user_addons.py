@@ -145,6 +145,24 @@ def test_pruning_keeps_objects_that_contain_foreign_objects(site: InventoryDirec
     site.run("kubectl", "delete", "namespace/web", "crd/things.example.org")
 
 
+@pytest.mark.parametrize("owner", ["of-the-user", "of-the-add-on"])
+def test_crd_is_deleted_with_an_owned_object_only_if_the_owner_goes_too(
+    site: InventoryDirectory, owner: str
+) -> None:
+    config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "of-the-add-on"}}
+    site.up({"name": "web", "manifests": [site.write("web.yaml", _THINGS, config_map)]})
+    site.run("kubectl", "create", "configmap", "of-the-user")
+    uid = site.get("configmap", owner)["metadata"]["uid"]
+    thing = yaml.safe_load(_THING)
+    thing["metadata"]["ownerReferences"] = [
+        {"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid}
+    ]
+    site.run("kubectl", "create", "-f", str(site.folder / site.write("mine.yaml", thing)))
+    changed, _ = site.up()
+    site.run("kubectl", "delete", "--ignore-not-found", "configmap/of-the-user", "crd/things.example.org")
+    assert ("delete CustomResourceDefinition things.example.org" in changed) == (owner == "of-the-add-on")
+
+
 def test_shared_namespace_is_deleted_with_its_last_addon(site: InventoryDirectory) -> None:
     first, second = (
         {

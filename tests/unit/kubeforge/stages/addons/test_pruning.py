@@ -90,6 +90,10 @@ async def test_pruning_keeps_an_object_that_was_recreated_without_the_label():
 DELETING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 
 
+def owned_by(api_version, kind, name):
+    return {"ownerReferences": [{"apiVersion": api_version, "kind": kind, "name": name, "uid": "1"}]}
+
+
 @pytest.mark.parametrize(
     ("metadata", "fields", "is_kept"),
     [
@@ -97,7 +101,9 @@ DELETING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
         ({"name": "kube-root-ca.crt"}, {}, False),
         ({"name": "pruned-too"}, {}, False),
         (DELETING, {}, False),
-        ({"ownerReferences": [{"uid": "1"}]}, {}, False),
+        (owned_by("v1", "ConfigMap", "pruned-too"), {}, False),
+        (owned_by("v1", "ConfigMap", "gone"), {}, False),
+        (owned_by("v1", "Unknown", "owner"), {}, True),
         ({"annotations": {"helm.sh/hook": "test"}}, {}, False),
         ({}, {"type": "helm.sh/release.v1"}, False),
     ],
