@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import urllib.parse
+
 import msgspec
 
 from control_plane.api import errors as api_errors
@@ -47,7 +49,7 @@ class DiscoveryCache:
         if not group:
             return (await self._discover_version("v1")).get(kind)
         try:
-            api_group = await self._get(f"/apis/{group}")
+            api_group = await self._get(f"/apis/{urllib.parse.quote(group, safe='')}")
         except api_errors.StatusError as error:
             if api_errors.is_not_found(error):
                 return None

@@ -163,6 +163,22 @@ def test_crd_is_deleted_with_an_owned_object_only_if_the_owner_goes_too(
     assert ("delete CustomResourceDefinition things.example.org" in changed) == (owner == "of-the-add-on")
 
 
+@pytest.mark.parametrize(
+    ("api_version", "name"), [("?/v1", "a"), ("../v1", "a"), ("v1", "a/b?c"), ("v1", "..")]
+)
+def test_malformed_owner_reference_does_not_stop_pruning(
+    site: InventoryDirectory, api_version: str, name: str
+) -> None:
+    site.up({"name": "web", "manifests": [site.write("web.yaml", _THINGS)]})
+    thing = yaml.safe_load(_THING)
+    owner = {"apiVersion": api_version, "kind": "ConfigMap", "name": name, "uid": "1"}
+    thing["metadata"]["ownerReferences"] = [owner]
+    site.run("kubectl", "create", "-f", str(site.folder / site.write("mine.yaml", thing)))
+    changed, notes = site.up()
+    site.run("kubectl", "delete", "--ignore-not-found", "crd/things.example.org")
+    assert len(changed) + len(notes) == 1
+
+
 def test_shared_namespace_is_deleted_with_its_last_addon(site: InventoryDirectory) -> None:
     first, second = (
         {
