@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,12 +46,38 @@ def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 #: Tests of one folder that share a machine; else a file shares its servers.
 _TOGETHER = ("tests/component/kubelet",)
+#: Groups below tests/component/ that take long for their number of tests. They start first, in this order.
+SLOW_GROUPS = (
+    "kubelet",
+    "dev/test_service_migration.py",
+    "kubeforge/test_pod_cidr_migration.py",
+    "kubeforge/test_libvirt_provider.py",
+    "kubeforge/test_edited_helm_records.py",
+    "kubeforge/test_layouts.py",
+    "kubeforge/test_cni_chart.py",
+    "scheduler/test_memory_guard.py",
+    "apiserver/guards/test_unread_responses.py",
+)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """xdist would start the groups with the most tests first, and leave a few slow tests for the end."""
+    if config.getoption("dist", None) == "loadgroup":
+        config.option.loadscopereorder = False
+
+
+def _group_of(item: pytest.Item) -> str:
+    file = item.path.relative_to(item.config.rootpath).as_posix()
+    return next((directory for directory in _TOGETHER if file.startswith(f"{directory}/")), file)
 
 
 @pytest.hookimpl(wrapper=True)  # to be first: xdist reads the groups at the same time
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
-    for item in items:
-        file = item.path.relative_to(item.config.rootpath).as_posix()
-        group = next((directory for directory in _TOGETHER if file.startswith(f"{directory}/")), file)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    groups = {item: _group_of(item) for item in items}
+    for item, group in groups.items():
         item.add_marker(pytest.mark.xdist_group(group))
     yield
+    if config.getoption("loadgroup", False):
+        ranks = {f"tests/component/{name}": rank for rank, name in enumerate(SLOW_GROUPS)}
+        sizes = Counter(groups[item] for item in items)
+        items.sort(key=lambda item: (ranks.get(groups[item], len(ranks)), -sizes[groups[item]]))
