@@ -62,7 +62,8 @@ def test_config_error_is_logged_once_with_multiple_worker_processes(launch, etcd
 
 
 def test_unresponsive_apiserver_worker_process_is_killed(launch, etcd):
-    server = launch(workers="2", **etcd_flags(etcd))
+    periods = {"control_plane.apiserver.server.workers.MISSED_HEARTBEATS": 10}
+    server = launch(workers="2", periods=periods, **etcd_flags(etcd))
     worker_pid = child_worker_pid(server)
     os.kill(worker_pid, signal.SIGSTOP)
     assert server.process.wait(180) != 0

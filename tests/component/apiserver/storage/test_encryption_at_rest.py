@@ -321,7 +321,8 @@ def test_kms_plugin_encrypts_and_server_survives_its_outage(
 
     # Another server starts while the plug-in is away: it cannot read, and says so.
     plugin.stop()
-    server = launch(**flags, wait=False)
+    periods = {"control_plane.apiserver.storage.encryption.kms.UNHEALTHY_INTERVAL": 0.5}
+    server = launch(**flags, wait=False, periods=periods)
 
     def not_ready() -> bool:
         try:
