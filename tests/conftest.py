@@ -55,6 +55,9 @@ SLOW_GROUPS = (
     "kubeforge/test_edited_helm_records.py",
     "kubeforge/test_layouts.py",
     "kubeforge/test_cni_chart.py",
+    "kubeforge/test_builtin_images.py",
+    "kubeforge/test_lying_worker.py",
+    "haproxy/test_unreachable_holder.py",
     "scheduler/test_memory_guard.py",
     "apiserver/guards/test_unread_responses.py",
 )
