@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, format_time, is_deleting, key_of
+from control_plane.api.meta import Object, format_time, is_deleting, key_of, uid_of
 from control_plane.api.resources import PODS, SERVICE_ACCOUNTS, GroupVersionResource
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.informer import Informer
@@ -165,7 +165,7 @@ class PodRunner:
     async def _advance_pod(self, pod: Object) -> None:
         key = key_of(pod)
         if is_deleting(pod):
-            await self._client.delete(PODS, key.name, key.namespace, grace_period_seconds=0)
+            await self._client.delete(PODS, key.name, key.namespace, grace_period_seconds=0, uid=uid_of(pod))
         elif not pod["spec"].get("nodeName"):
             binding = {
                 "apiVersion": "v1",
