@@ -1,6 +1,9 @@
 """Waits continue while there is progress, and poll less often the longer nothing happens."""
 
+import pytest
+
 from kubeforge import waiting
+from tests.support.virtual_time import VirtualClock
 
 
 class Clock:
@@ -38,3 +41,15 @@ def test_progress_deadline_is_not_reset_by_flapping_status():
 def test_progress_deadline_has_overall_limit_despite_endless_progress():
     seconds, _ = polls_until_expiry(lambda now: now // 60)
     assert seconds < 120 * waiting.LIMIT_FACTOR + 5
+
+
+def test_wait_reports_each_new_reason_and_stops_with_the_last(monkeypatch):
+    monkeypatch.setattr(waiting, "clock", VirtualClock())
+    shown = []
+    wait = ProgressTimeout(10, report=shown.append, hint="look")
+    with pytest.raises(waiting.TimedOut, match=r"timed out after 1\d s: 1 left") as raised:
+        for _ in range(1000):
+            left = 2 if waiting.now() < 5 else 1
+            wait.pause_sync(f"{left} left", state=left)
+    assert (shown, raised.value.hint) == (["2 left", "1 left"], "look")
+    assert waiting.now() > 15
