@@ -107,7 +107,7 @@ class Client(rest.Client):
                 retries.timeout_seconds = self._retry_seconds(path, error)
                 if not retries.timeout_seconds or retries.is_expired:
                     raise
-                await retries.pause(failure_reason(error), error=error)
+                await retries.sleep(failure_reason(error), error=error)
                 self.outage_seconds += waiting.now() - started_at
             else:
                 self._has_responded = True
@@ -174,7 +174,7 @@ def run(
                     restarts = restarts or waiting.ProgressTimeout(
                         RETRY_SECONDS[patience], _FIRST_PAUSE_SECONDS
                     )
-                    await restarts.pause(failure_reason(error), error=error)
+                    await restarts.sleep(failure_reason(error), error=error)
 
     api = connect(target, patience)
     try:
@@ -213,7 +213,7 @@ async def wait_for_api_ready(api: rest.Client, seconds: float) -> None:
             # The response lists the checks that fail, so each one that passes is progress.
             failed_checks = error.message if isinstance(error, api_errors.StatusError) else ""
             reason = failure_reason(error)
-            await wait.pause(reason, state=failed_checks, error=TimeoutError(reason))
+            await wait.sleep(reason, state=failed_checks, error=TimeoutError(reason))
 
 
 def is_temporary(error: BaseException | None) -> bool:

@@ -4,9 +4,9 @@ A wait is a loop that pauses with the reason why it is not done yet:
 
     wait = waiting.ProgressTimeout(120, report=reporter.note, hint="see: kubectl describe pods")
     while pods := await unready_pods(api):
-        await wait.pause(f"{len(pods)} pods are not ready", state=len(pods))
+        await wait.sleep(f"{len(pods)} pods are not ready", state=len(pods))
 
-When the time is up, `pause` raises `TimedOut` with that reason, so the code after the loop runs only on
+When the time is up, `sleep` raises `TimedOut` with that reason, so the code after the loop runs only on
 success. A `state` that was not seen before restarts the time, because a fixed deadline fails on slow machines
 that would have finished. Polls get rarer while nothing changes, because they slow such machines down further.
 
@@ -108,15 +108,15 @@ class ProgressTimeout:
         backoff = min(LONGEST_PAUSE, (self._clock() - self._last_progress_at) / 8)
         return max(self._min_poll_seconds, backoff)
 
-    async def pause(self, reason: str, *, state: object = None, error: Exception | None = None) -> None:
+    async def sleep(self, reason: str, *, state: object = None, error: Exception | None = None) -> None:
         """Report `reason` if it is new, and sleep until the next poll. A new `state` is progress.
 
         Raises: TimedOut, or `error` if it is given, when the time is up.
         """
         await sleep(self._next_pause(reason, state, error))
 
-    def pause_sync(self, reason: str, *, state: object = None, error: Exception | None = None) -> None:
-        """Like `pause`, outside an event loop."""
+    def sleep_sync(self, reason: str, *, state: object = None, error: Exception | None = None) -> None:
+        """Like `sleep`, outside an event loop."""
         sleep_sync(self._next_pause(reason, state, error))
 
     def _next_pause(self, reason: str, state: object, error: Exception | None) -> float:

@@ -46,10 +46,10 @@ def test_progress_deadline_has_overall_limit_despite_endless_progress():
 def test_wait_reports_each_new_reason_and_stops_with_the_last(monkeypatch):
     monkeypatch.setattr(waiting, "clock", VirtualClock())
     shown = []
-    wait = ProgressTimeout(10, report=shown.append, hint="look")
+    wait = waiting.ProgressTimeout(10, report=shown.append, hint="look")
     with pytest.raises(waiting.TimedOut, match=r"timed out after 1\d s: 1 left") as raised:
         for _ in range(1000):
             left = 2 if waiting.now() < 5 else 1
-            wait.pause_sync(f"{left} left", state=left)
+            wait.sleep_sync(f"{left} left", state=left)
     assert (shown, raised.value.hint) == (["2 left", "1 left"], "look")
     assert waiting.now() > 15
