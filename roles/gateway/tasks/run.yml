@@ -13,4 +13,4 @@
 
 - name: Remove the gateway's state, including its TLS keys
   kubeforge.machine.files:
-    absent: "{{ ['/var/lib/gateway'] if gateway_state == 'absent' else [] }}"
+    absent: "{{ [__gateway_directory] if gateway_state == 'absent' else [] }}"

@@ -1,5 +1,8 @@
 ---
 __gateway_kubeconfig: /etc/kubernetes/gateway.conf
+# Other software may have /var/lib/gateway.
+__gateway_state_name: "{{ 'kubeforge-gateway' if 'gateway' in kubeforge_machine.moved_directories | default([]) else 'gateway' }}"
+__gateway_directory: /var/lib/{{ __gateway_state_name }}
 __gateway_flags:
   access-log: "{{ gateway_access_log }}"
   kubeconfig: "{{ __gateway_kubeconfig }}"
@@ -7,6 +10,7 @@ __gateway_flags:
   max-header-kib: "{{ gateway_max_header_kib }}"
   name-servers: "{{ gateway_name_servers }}"
   proxy-protocol-sources: "{{ gateway_proxy_protocol_sources }}"
+  state-dir: "{{ none if __gateway_state_name == 'gateway' else __gateway_directory }}"
   timeout: "{{ gateway_timeout }}s"
   trusted-proxies: "{{ gateway_trusted_proxies }}"
   v: "{{ gateway_log_verbosity }}"
@@ -16,5 +20,5 @@ __gateway_unit:
   flags: "{{ __gateway_flags | combine(gateway_extra_flags) }}"
   user: gateway
   service:
-    - StateDirectory=gateway
+    - StateDirectory={{ __gateway_state_name }}
     - StateDirectoryMode=0700

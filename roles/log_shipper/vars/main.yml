@@ -1,7 +1,8 @@
 ---
 __log_shipper_store: /etc/kubernetes/log-shipper.json
 __log_shipper_kubeconfig: /etc/kubernetes/log-shipper.conf
-__log_shipper_folder: /var/log/log-shipper
+# Other software may have /var/log/log-shipper.
+__log_shipper_folder: /var/log/{{ 'kubeforge-' if 'log-shipper' in kubeforge_machine.moved_directories | default([]) else '' }}log-shipper
 __log_shipper_asks_api: "{{ log_shipper_store.pod_labels | default([]) | length > 0 }}"
 __log_shipper_flags:
   audit-dir: "{{ log_shipper_audit_dir or none }}"

@@ -4,6 +4,8 @@ import base64
 import getpass
 import grp
 import os
+import pwd
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -14,12 +16,14 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     kernel,
     managed_files,
     network_cleanup,
+    ownership,
     prune,
     purge,
     reset,
     role_records,
     systemd,
     undo,
+    users,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -283,3 +287,36 @@ def test_old_api_address_serves_until_the_rollout_has_moved_its_clients(machine)
     assert not machine.prune(held=True, used_while_held=["haproxy"])["changed"]
     machine.prune(used_while_held=["haproxy"])
     assert machine.files() == set()
+
+
+@pytest.mark.parametrize("was_taken", [False, True])
+def test_service_gets_another_directory_if_its_usual_one_is_taken(machine, monkeypatch, was_taken):
+    monkeypatch.setattr(ownership, "DIRECTORIES", {"gateway": f"{machine.root}/var/gateway"})
+    theirs = {"var/gateway/data/customers.db"} if was_taken else set()
+    for name in theirs:
+        machine.create(name)
+    directory = ownership.directory_of("gateway")
+    machine.create("systemd/system/gateway.service", f"{OURS}ExecStart=gateway --state-dir={directory}\n")
+    assert ownership.directory_of("gateway") == directory
+    machine.create(f"{directory}/current/haproxy.cfg")
+    assert ownership.directory_of("gateway") == directory
+    machine.prune()
+    assert machine.files() == theirs
+
+
+@pytest.mark.parametrize(
+    ("existed", "removal"), [(False, "userdel gateway"), (True, "gpasswd --delete gateway kubernetes")]
+)
+def test_system_user_that_was_there_before_only_leaves_our_group(machine, monkeypatch, existed, removal):
+    members, commands = ["kube-apiserver"], []
+    monkeypatch.setattr(pwd, "getpwnam", lambda name: SimpleNamespace(pw_name=name, pw_dir="/nonexistent"))
+    monkeypatch.setattr(users, "exists", lambda name: existed or name in members)
+    monkeypatch.setattr(users, "group_exists", lambda name: True)
+    monkeypatch.setattr(users, "list_group_members", lambda group: members)
+    monkeypatch.setattr(users, "run_passwd_command", lambda *words: members.append(words[-1]))
+    monkeypatch.setattr(prune, "_run", lambda *words: commands.append(" ".join(words)))
+    users.run({"group": "kubernetes", "names": ["gateway"]}, False)
+    machine.features["gateway"]["user"] = "gateway"
+    machine.create("systemd/system/gateway.service")
+    machine.prune()
+    assert (commands, ownership.existed_before("gateway")) == ([removal], False)

@@ -7,11 +7,14 @@ from types import SimpleNamespace
 import jinja2
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
     managed_files,
+    ownership,
     purge,
     releases,
     reset,
     safe_remove,
+    users,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -122,10 +125,15 @@ def test_reset_removes_only_the_unused_directories_that_are_empty(machine, tmp_p
     assert os.listdir(tmp_path / "cni") == ["podman"]
 
 
-def test_reset_deletes_only_the_users_that_kubeforge_created(machine):
-    homes = {"gateway": "/home/gateway", "cluster-dns": "/nonexistent", "nobody": "/nonexistent"}
+def test_reset_deletes_only_the_users_that_kubeforge_created(machine, monkeypatch):
+    members = ["gateway", "cluster-dns", "metrics-relay"]
+    homes = dict.fromkeys([*members, "metrics-server", "nobody"], "/nonexistent") | {
+        "gateway": "/home/gateway"
+    }
+    monkeypatch.setattr(users, "list_group_members", lambda group: members)
+    ownership.record_existing_user("metrics-relay")
     reset.pwd.getpwall = lambda: [SimpleNamespace(pw_name=name, pw_dir=home) for name, home in homes.items()]
-    reset.run(machine.params | {"users": ["gateway", "cluster-dns"]}, False)
+    reset.run(machine.params | {"users": [*members, "metrics-server"]}, False)
     assert [command for command in machine.commands if "userdel" in command] == ["userdel cluster-dns"]
 
 
@@ -212,3 +220,11 @@ def test_repeated_down_needs_no_etcd_snapshot_once_the_data_is_gone(tmp_path):
     """An unrelated etcd process is running."""
     assert save_etcd_snapshot(tmp_path, pgrep=f"rm -r '{tmp_path}/etcd'").returncode == 0
     assert files_below(tmp_path / "backups") == {"etcd.db": "earlier"}
+
+
+def test_reset_keeps_a_directory_with_our_name_that_our_service_never_used(machine, tmp_path, monkeypatch):
+    monkeypatch.setattr(ownership, "DIRECTORIES", {"log-shipper": f"{tmp_path}/log/log-shipper"})
+    monkeypatch.setattr(command, "UNITS", f"{tmp_path}/units")
+    create(tmp_path, {"log/log-shipper/theirs.log": "text"})
+    reset.run(machine.params | {"paths": [f"{tmp_path}/log/log-shipper"]}, False)
+    assert files_below(tmp_path / "log") == {"log-shipper/theirs.log": "text"}

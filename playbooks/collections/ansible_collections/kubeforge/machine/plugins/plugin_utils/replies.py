@@ -50,6 +50,7 @@ _MACHINE = {
     "systemd": int,
     "network_manager": bool,
     "resolver": _PATH,
+    "moved_directories": [_WORD],
 }
 _SERVICE = {
     "running": bool,

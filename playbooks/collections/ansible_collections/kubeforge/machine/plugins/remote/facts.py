@@ -9,6 +9,8 @@ import re
 import shutil
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.remote import ownership
+
 CAP_SYS_RESOURCE = 24
 RESOLVED = "/run/systemd/resolve/resolv.conf"
 
@@ -101,6 +103,9 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "systemd": systemd_version(),
         "network_manager": bool(shutil.which("NetworkManager", path="/usr/sbin:/usr/bin")),
         "resolver": pod_resolv_conf_path(),
+        "moved_directories": [
+            unit for unit, usual in ownership.DIRECTORIES.items() if ownership.directory_of(unit) != usual
+        ],
     }
     return {"changed": False, "ansible_facts": {"kubeforge_machine": machine_facts}}
 

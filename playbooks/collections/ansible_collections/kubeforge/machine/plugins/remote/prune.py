@@ -20,6 +20,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     kernel,
     managed_files,
     network_cleanup,
+    ownership,
     packages,
     purge,
     reset,
@@ -69,7 +70,12 @@ def _restore_sysctl(name: str, *chains: str) -> None:
 
 
 def _remove_user(name: str) -> None:
-    _run("userdel", name)
+    """Delete a user of ours, or take one that was there before out of our group."""
+    if not ownership.existed_before(name):
+        _run("userdel", name)
+    elif name in users.list_group_members(GROUP):
+        _run("gpasswd", "--delete", name, GROUP)
+    ownership.forget_existing_user(name)
     if users.group_exists(GROUP) and not users.list_group_members(GROUP):
         reset.succeeds("groupdel", GROUP)  # It refuses if this is some user's primary group.
 
@@ -100,9 +106,9 @@ def _unit_name(path: str) -> str:
 
 
 def _created_user(name: str) -> pwd.struct_passwd | None:
-    """Return a user that KubeForge created. One that was there before has a home directory."""
+    """Return a user that KubeForge created."""
     user = pwd.getpwnam(name) if name and users.exists(name) else None
-    return user if user and user.pw_dir == "/nonexistent" else None
+    return user if user and ownership.is_our_user(user, users.list_group_members(GROUP)) else None
 
 
 def _unrecorded_files(feature: Feature, *, has_units: bool) -> list[str]:
@@ -209,8 +215,11 @@ class _Pruner:
                 if not self.check:  # It fails if the unit does not run.
                     systemd.systemctl("kill", "--signal=HUP", "--kill-who=main", unit)
         for feature in features:
-            if set(units) & set(feature["units"]) and (user := _created_user(feature.get("user", ""))):
-                self.do(f"user {user.pw_name}: removed", _remove_user, user.pw_name)
+            name = feature.get("user", "") if set(units) & set(feature["units"]) else ""
+            if _created_user(name):
+                self.do(f"user {name}: removed", _remove_user, name)
+            elif name and ownership.existed_before(name):
+                self.do(f"user {name}: kept, because it was there before", _remove_user, name)
         for path in unit_files:
             self.remove_file(path)
         if units and not self.check:
@@ -224,7 +233,8 @@ class _Pruner:
     def _clean_up(self, feature: Feature) -> None:
         if feature.get("command"):
             self.do(f"run {' '.join(feature['command'])}", _run, *feature["command"])
-        for path in (path for pattern in feature.get("paths", ()) for path in sorted(glob.glob(pattern))):
+        patterns = ownership.own_paths(list(feature.get("paths", ())))
+        for path in (path for pattern in patterns for path in sorted(glob.glob(pattern))):
             self.do(f"{path}: removed", reset.remove_path_or_contents, path)
 
     def _release_units(self, units: list[str]) -> None:

@@ -16,11 +16,13 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     kernel,
     managed_files,
     network_cleanup,
+    ownership,
     purge,
     releases,
     role_records,
     safe_remove,
     systemd,
+    users,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 from ansible_collections.kubeforge.machine.plugins.remote.packages import finish_interrupted_transaction
@@ -248,6 +250,8 @@ def _with_features(params: dict[str, Any]) -> dict[str, Any]:
             params["mounts"] += [f"{path}/" for path in feature.get("paths", ()) if path.startswith("/run/")]
         elif feature["removable"]:
             params["links"] += feature.get("links", ())
+    params["paths"] = ownership.own_paths(params["paths"])
+    params["services"] = {name: ownership.own_paths(paths) for name, paths in params["services"].items()}
     # The files of these services are in `services`, or have an original that comes back.
     records = role_records.read()
     params["recorded"] = role_records.all_paths(
@@ -388,9 +392,9 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> list[str]
 
 
 def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
+    group_members = users.list_group_members(params["group"])
     for user in pwd.getpwall():
-        # A user of the same name that was there before has a home directory.
-        if user.pw_name in params["users"] and user.pw_dir == "/nonexistent":
+        if user.pw_name in params["users"] and ownership.is_our_user(user, group_members):
             succeeds("userdel", user.pw_name)
     succeeds("groupdel", params["group"])
     for directory in role_records.unused_directories(()):

@@ -7,6 +7,7 @@ import pwd
 import subprocess
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.remote import ownership
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
@@ -52,9 +53,11 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     group_members = list_group_members(group)
     for name in names:
         if not exists(name):
-            options = ("--system", "--user-group", "--no-create-home", "--home-dir=/nonexistent")
+            options = ("--system", "--user-group", "--no-create-home", f"--home-dir={ownership.HOME}")
             commands.append(("useradd", *options, "--shell=/usr/sbin/nologin", f"--groups={group}", name))
         elif name not in group_members:
+            if not check:
+                ownership.record_existing_user(name)
             commands.append(("usermod", "--append", f"--groups={group}", name))
     if not check:
         for command in commands:
