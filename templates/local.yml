@@ -8,6 +8,7 @@ all:
           ansible_connection: local
           ansible_host: "NODE_ADDRESS"  # must not change while the cluster exists
           kubeforge_node_labels: {gateway: enabled}
+          kubeforge_node_taints: []     # keep running pods here, with their local volumes, once there are workers
     # Other machines are reached over SSH. For more control-plane machines, see docs/operate.md.
     # workers:
     #   hosts:

@@ -9,6 +9,7 @@ import msgspec
 
 from kubeforge import progress
 from kubeforge.inventory import model
+from kubeforge.operations.migration import workloads
 from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
 
@@ -50,6 +51,8 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     state: states.ClusterState
     reporter: progress.Reporter
     roll_out: Callable[[model.Inventory], None]
+    downtime: workloads.Downtime | None = None
+    """Set if workloads may go down. Pass it to `pod_restarts.replace_pods`."""
 
 
 Action = Callable[[Run], None]

@@ -17,7 +17,7 @@ from control_plane.api.resources import NODES, PODS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge.operations.migration import network_plugin_addons as addons
 from kubeforge.operations.migration import network_plugin_addresses as addresses
-from kubeforge.operations.migration import node_by_node, pod_restarts
+from kubeforge.operations.migration import node_by_node, pod_restarts, workloads
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import drain
 
@@ -53,7 +53,9 @@ async def read_plan(api: rest.Client, block_size: int) -> addresses.AddressPlan:
     return addresses.plan_with_calico((await api.list(NODES)).items, blocks, block_size)
 
 
-async def follow_plan(api: rest.Client, block_size: int, reporter: Reporter) -> addresses.AddressPlan:
+async def follow_plan(
+    api: rest.Client, block_size: int, reporter: Reporter, downtime: workloads.Downtime | None = None
+) -> addresses.AddressPlan:
     """Confine Calico to the plan, move what is in the way, and return the plan.
 
     Raises: errors.VerifyError.
@@ -65,7 +67,9 @@ async def follow_plan(api: rest.Client, block_size: int, reporter: Reporter) -> 
     await _write_spec(api, RESERVATIONS, RESERVATION, {"reservedCIDRs": list(plan.reserved)})
     if pods := plan.misplaced_pods((await api.list(PODS)).items):
         node_by_node.warn_of_unmanaged_pods(reporter, pods, lambda _: True)
-        await pod_restarts.replace_pods(api, lambda pod: bool(plan.misplaced_pods([pod])), reporter.step)
+        await pod_restarts.replace_pods(
+            api, lambda pod: bool(plan.misplaced_pods([pod])), reporter.step, downtime=downtime
+        )
     for node_object in (await api.list(NODES)).items:
         if placeholders := plan.misplaced_tunnels(node_object):
             await _renew_tunnel_addresses(api, meta.name_of(node_object), placeholders, reporter.step)

@@ -63,7 +63,7 @@ def _label(run: interface.Run, node: str, plugin: str | None) -> None:
 def _address_plan(run: interface.Run) -> addresses.AddressPlan:
     async def follow(api: rest.Client) -> addresses.AddressPlan:
         size = block_size(await addons.live_objects(api, calico.NAME, DAEMON_SETS.kind))
-        return await calico.follow_plan(api, size, run.reporter)
+        return await calico.follow_plan(api, size, run.reporter, run.downtime)
 
     if calico.NAME in plugins_of(run.change):
         return _call(run, follow)

@@ -23,7 +23,8 @@ from kubeforge import errors, progress
 from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.operations.images import cri
-from kubeforge.operations.migration import interface, pod_restarts
+from kubeforge.operations.migration import interface, pod_restarts, workloads
+from kubeforge.operations.migration.workloads import Wait
 from kubeforge.operations.upgrade import draining
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import admin_client, drain
@@ -261,6 +262,7 @@ class _NodeRun:
             lambda _, message: self._report(message),
             is_stranded=_is_unschedulable,
             spares_stranded=spares_stranded,
+            downtime=self._run.downtime,
         )
 
     async def _list_pods(self, api: rest.Client, node_name: str | None = None) -> list[Object]:
@@ -292,20 +294,26 @@ class _NodeRun:
         """Wait for the pending pods that needed this node, so that the next node takes no second replica."""
         timeout = ProgressTimeout(pod_restarts.STALL_SECONDS)
         scheduling_deadline = time.monotonic() + SCHEDULING_SECONDS
+        downtime = self._run.downtime
         while uids:
             unscheduled = await self._list_pods(api, "") if time.monotonic() < scheduling_deadline else []
-            names = [
-                meta.key_of(pod)
+            pods = [
+                pod
                 for pod in (*unscheduled, *filter(pod_restarts.is_running, await self._list_pods(api)))
                 if meta.uid_of(pod) in uids and not meta.is_condition_true(pod, "Ready")
+                if not (downtime and downtime.has_given_up(workloads.workload_of(pod), Wait.RECOVERY))
             ]
-            if not names:
+            if not (names := list(map(meta.key_of, pods))):
                 return
             timeout.observe_state(len(names))
+            if timeout.is_expired and downtime:
+                for pod in pods:
+                    downtime.give_up(workloads.workload_of(pod), Wait.RECOVERY)
+                return
             if timeout.is_expired:
                 raise errors.VerifyError(
                     f"these pods did not become ready on {self._name}: {pod_restarts.list_names(names)}",
-                    hint=f"repair them and {_AGAIN}",
+                    hint=f"repair them and {_AGAIN}; or add {workloads.DOWNTIME_FLAG}",
                 )
             self._report(f"waiting for {pod_restarts.list_names(names)}")
             await asyncio.sleep(max(drain.POLL, timeout.poll_interval))

@@ -201,7 +201,12 @@ class _Move:
         for pod in filter(pod_restarts.is_static, pods):
             if pod_restarts.is_running(pod) and self._is_outdated(pod):
                 node_by_node.restart_static_pods(run.inventory, run.state, pod["spec"]["nodeName"], [pod])
-        call(run.state, lambda api: pod_restarts.replace_pods(api, self._is_outdated, run.reporter.step))
+        call(
+            run.state,
+            lambda api: pod_restarts.replace_pods(
+                api, self._is_outdated, run.reporter.step, downtime=run.downtime
+            ),
+        )
         if run.inventory.settings.network.plugin == "calico":
             call(run.state, calico.delete_old_pools)
 

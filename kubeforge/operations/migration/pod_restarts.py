@@ -17,7 +17,7 @@ from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.operations.migration import workloads
-from kubeforge.operations.migration.workloads import Workload
+from kubeforge.operations.migration.workloads import Wait, Workload
 from kubeforge.stages.builtin_objects import admin_client, drain
 from kubeforge.waiting import ProgressTimeout
 
@@ -72,16 +72,18 @@ async def replace_pods(
     is_stranded: Selector = lambda pod: False,
     spares_stranded: bool = False,
     stall_seconds: float = STALL_SECONDS,
+    downtime: workloads.Downtime | None = None,
 ) -> None:
     """Evict the running pods that `is_outdated` selects, and wait until their workloads have recovered.
 
     Static pods cannot be evicted, and are left alone. `is_stranded` selects replacements that cannot start
     yet, such as those whose volume is on a cordoned node. They are not waited for. With
-    `spares_stranded`, their workloads keep their other pods.
+    `spares_stranded`, their workloads keep their other pods. With `downtime`, a last ready pod is evicted
+    too, and a workload that stalls is given up.
 
     Raises: errors.VerifyError if nothing has changed for `stall_seconds`.
     """
-    replacement = _Replacement(api, is_outdated, is_stranded, spares_stranded)
+    replacement = _Replacement(api, is_outdated, is_stranded, spares_stranded, downtime)
     timeout = ProgressTimeout(stall_seconds)
     fewest_left: int | None = None
     while True:
@@ -93,12 +95,13 @@ async def replace_pods(
             return
         if left is not None and (fewest_left is None or left < fewest_left):
             fewest_left, timeout = left, ProgressTimeout(stall_seconds)
+        if timeout.is_expired and replacement.give_up():
+            timeout = ProgressTimeout(stall_seconds)
         if timeout.is_expired:
             raise errors.VerifyError(
                 "\n".join([f"no pod could be replaced for {stall_seconds:.0f} s", *reasons[:_MOST_NAMES]]),
                 hint="repair or scale down those workloads, and run kubeforge up again. To continue although "
-                "they have not recovered, first delete the pods that are named as the last ready ones, and "
-                f"the ConfigMap {workloads.RECORD_NAME} in {workloads.RECORD_NAMESPACE}",
+                f"they go down, add {workloads.DOWNTIME_FLAG}",
             )
         progress("", f"replacing pods, {fewest_left or 0} left; {reasons[0]}")
         await asyncio.sleep(max(drain.POLL, timeout.poll_interval))
@@ -114,20 +117,41 @@ def _is_finished(pod: Object) -> bool:
 
 class _Replacement:
     def __init__(
-        self, api: rest.Client, is_outdated: Selector, is_stranded: Selector, spares_stranded: bool
+        self,
+        api: rest.Client,
+        is_outdated: Selector,
+        is_stranded: Selector,
+        spares_stranded: bool,
+        downtime: workloads.Downtime | None,
     ) -> None:
+        self._downtime = downtime
+        self._stalled: dict[Workload, Wait] = {}
         self._spares_stranded = spares_stranded
         self._api, self._is_outdated, self._is_stranded = api, is_outdated, is_stranded
         self._losses: dict[Workload, int] = {}
         self._disrupted = 0
 
+    def give_up(self) -> bool:
+        """Stop protecting the workloads that are waited for, if that is allowed. Return whether any were."""
+        if self._downtime is None:
+            return False
+        for workload, wait in self._stalled.items():
+            self._downtime.give_up(workload, wait)
+        return bool(self._stalled)
+
+    def _has_given_up(self, workload: Workload, wait: Wait) -> bool:
+        return self._downtime is not None and self._downtime.has_given_up(workload, wait)
+
     async def advance(self) -> tuple[int, list[str]]:
         """Evict what may go now. Return the number of outdated pods, and what there is to wait for."""
+        self._stalled = {}
         self._losses = await workloads.read_losses(self._api)
         by_workload: dict[Workload, list[Object]] = {workload: [] for workload in self._losses}
         for pod in (await self._api.list(PODS)).items:
-            if not is_static(pod) and not _is_finished(pod):
-                by_workload.setdefault(workloads.workload_of(pod), []).append(pod)
+            workload = workloads.workload_of(pod)
+            is_ignored = meta.is_deleting(pod) and self._has_given_up(workload, Wait.TERMINATION)
+            if not is_static(pod) and not _is_finished(pod) and not is_ignored:
+                by_workload.setdefault(workload, []).append(pod)
         outdated = {workload: self._outdated_among(pods) for workload, pods in sorted(by_workload.items())}
         reasons = {
             workload: reason
@@ -157,14 +181,16 @@ class _Replacement:
         self, workload: Workload, pods: Sequence[Object], outdated: Sequence[Object]
     ) -> str:
         if terminating := next(filter(meta.is_deleting, outdated), None):
+            self._stalled[workload] = Wait.TERMINATION
             return f"{meta.name_of(terminating)} is terminating"
-        if workload not in self._losses:
+        if workload not in self._losses or self._has_given_up(workload, Wait.RECOVERY):
             return ""
         available, needed = self._count_available(pods), self._losses[workload]
         # The workload may also have been scaled down, or have finished.
         if available < needed and (desired := await workloads.desired_pods(self._api, workload)) is not None:
             needed = min(needed, desired)
         if available < needed:
+            self._stalled[workload] = Wait.RECOVERY
             unready = (pod for pod in pods if not _is_ready(pod) and not self._is_stranded(pod))
             name = next(map(meta.name_of, unready), "")
             return f"{name} is not ready" if name else "its controller has not created a new pod"
@@ -175,10 +201,13 @@ class _Replacement:
             return "waiting for its turn"
         pod, available = min(outdated, key=_is_ready), self._count_available(pods)
         if _is_ready(pod):
-            if available == 1 and await self._wants_several_pods(workload, pods):
+            if available == 1 and not self._downtime and await self._wants_several_pods(workload, pods):
                 return f"{meta.name_of(pod)} is its last ready pod"
             await self._record(self._losses | {workload: available})
-        if refusal := await drain.evict_pod(self._api, pod):
+        if self._has_given_up(workload, Wait.EVICTION):
+            await self._api.delete(PODS, meta.name_of(pod), meta.namespace_of(pod), uid=meta.uid_of(pod))
+        elif refusal := await drain.evict_pod(self._api, pod):
+            self._stalled[workload] = Wait.EVICTION
             return f"{meta.name_of(pod)}: {refusal}"
         self._disrupted += 1
         return f"{meta.name_of(pod)} was evicted"

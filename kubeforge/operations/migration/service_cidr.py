@@ -377,7 +377,10 @@ def _replace_pods(run: interface.Run) -> None:
             return bool(pod["metadata"]["creationTimestamp"] <= changed_at)
 
         await pod_restarts.replace_pods(
-            api, lambda pod: is_old(pod) and bool(meta.controller_of(pod)), run.reporter.step
+            api,
+            lambda pod: is_old(pod) and bool(meta.controller_of(pod)),
+            run.reporter.step,
+            downtime=run.downtime,
         )
         # These were created or scheduled after the change had started. An eviction would lose them.
         pods = (await api.list(PODS)).items

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+import enum
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
@@ -13,7 +14,8 @@ from control_plane.api.meta import Object
 from control_plane.client import rest
 
 RECORD_NAMESPACE, RECORD_NAME = "kube-system", "kubeforge-evictions"
-_CONTROLLERS = {
+DOWNTIME_FLAG = "--allow-downtime"
+CONTROLLERS = {
     ("apps/v1", "ReplicaSet"): resources.REPLICA_SETS,
     ("apps/v1", "StatefulSet"): resources.STATEFUL_SETS,
     ("apps/v1", "DaemonSet"): resources.DAEMON_SETS,
@@ -35,6 +37,33 @@ class Workload(msgspec.Struct, frozen=True, order=True):
         return f"{self.kind} {self.name} in {self.namespace}"
 
 
+class Wait(enum.Enum):
+    """What a migration waits for before it replaces a workload's next pod."""
+
+    RECOVERY = "has not recovered"
+    EVICTION = "does not allow evictions"
+    TERMINATION = "has a pod that does not terminate"
+
+
+class Downtime:
+    """The administrator's consent that workloads may go down, and the waits that a run has given up.
+
+    `doomed` has the UIDs of the workloads that are known not to recover.
+    """
+
+    def __init__(self, warn: Callable[[str], None], doomed: Iterable[str] = ()) -> None:
+        self._given_up = {(uid, Wait.RECOVERY) for uid in doomed}
+        self._warn = warn
+
+    def has_given_up(self, workload: Workload, wait: Wait) -> bool:
+        return (workload.uid, wait) in self._given_up
+
+    def give_up(self, workload: Workload, wait: Wait) -> None:
+        if not self.has_given_up(workload, wait):
+            self._warn(f"warning: {workload} {wait.value}; continuing because of {DOWNTIME_FLAG}")
+        self._given_up.add((workload.uid, wait))
+
+
 def workload_of(pod: Object) -> Workload:
     namespace = meta.namespace_of(pod)
     if owner := meta.controller_of(pod):
@@ -49,7 +78,7 @@ async def desired_pods(api: rest.Client, workload: Workload) -> int | None:
     """
     if not workload.api_version:
         return 0
-    if (resource := _CONTROLLERS.get((workload.api_version, workload.kind))) is None:
+    if (resource := CONTROLLERS.get((workload.api_version, workload.kind))) is None:
         return None
     try:
         controller: Object = await api.get(resource, workload.name, workload.namespace)
@@ -58,6 +87,11 @@ async def desired_pods(api: rest.Client, workload: Workload) -> int | None:
         if api_errors.is_not_found(error) or error.reason == "BadRequest":
             return 0
         raise
+    return pods_wanted_by(controller, workload)
+
+
+def pods_wanted_by(controller: Object, workload: Workload) -> int:
+    """Return how many pods should be running, given the object that has the workload's name."""
     if meta.uid_of(controller) != workload.uid or meta.is_deleting(controller):
         return 0
     spec, status = controller["spec"], controller.get("status") or {}
