@@ -5,11 +5,10 @@ from __future__ import annotations
 import collections
 import threading
 from collections.abc import Sequence
-from concurrent import futures
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.images import stage as archives
@@ -117,10 +116,9 @@ def run_converge(context: Context, outcome: Outcome) -> Outcome:
     _migrate_datastore(context, outcome)
     stop = threading.Event()
     token = outcome.pki.bootstrap_token if outcome.pki else ""
-    with futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="builtin_objects") as pool:
-        early_apply = pool.submit(
-            builtin_objects.apply_when_api_ready, outcome.inventory, context.state, token, stop
-        )
+    with fan_out.background(
+        lambda: builtin_objects.apply_when_api_ready(outcome.inventory, context.state, token, stop)
+    ) as early_apply:
         try:
             result = _roll_out_in_phases(context, outcome)
         finally:

@@ -6,16 +6,17 @@ cluster-dns keeps running and serves whenever none is ready, so a missing image 
 
 from __future__ import annotations
 
-import asyncio
-import time
+import contextlib
+import functools
 
 from control_plane.api.resources import DEPLOYMENTS
 from control_plane.client import rest
+from kubeforge import api_session
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.stages.addons import objects, server_side_apply, stage, waiting
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
+from kubeforge.waiting import ProgressTimeout, TimedOut
 
 _COREDNS = objects.Key("apps", "Deployment", "kube-system", "coredns")
 _WAIT_SECONDS = 90.0
@@ -31,26 +32,28 @@ def check(
     Raises: errors.VerifyError if the API is unavailable.
     """
 
-    async def find_warnings() -> list[str]:
-        deadline = time.monotonic() + (_WAIT_SECONDS if waits else 0)
-        async with admin_client.client(state) as api:
-            if await server_side_apply.get_live_object(api, DEPLOYMENTS, _COREDNS) is None:
-                return [network_plugins.dns_label_warning(inventory.settings)]
-            while problem := await unavailable_reason(api):
-                if time.monotonic() >= deadline or any(reason in problem for reason in _LASTING_REASONS):
-                    return [
-                        f"CoreDNS is not ready ({problem}). cluster-dns serves instead, but NetworkPolicies "
-                        "that allow DNS by the label k8s-app: kube-dns block it. The nodes need the image "
-                        f"{inventory.settings.dns.image}; to do without it, set dns.provider: kubeforge"
-                    ]
-                progress("cluster-dns", f"waiting for {problem}")
-                await asyncio.sleep(_POLL_SECONDS)
-        return []
+    async def find_warnings(api: rest.Client) -> list[str]:
+        wait = ProgressTimeout(
+            _WAIT_SECONDS, _POLL_SECONDS, report=functools.partial(progress, "cluster-dns")
+        )
+        if await server_side_apply.get_live_object(api, DEPLOYMENTS, _COREDNS) is None:
+            return [network_plugins.dns_label_warning(inventory.settings)]
+        with contextlib.suppress(TimedOut):
+            while (problem := await unavailable_reason(api)) and waits:
+                if any(reason in problem for reason in _LASTING_REASONS):
+                    break
+                await wait.sleep(f"waiting for {problem}")
+        if not problem:
+            return []
+        return [
+            f"CoreDNS is not ready ({problem}). cluster-dns serves instead, but NetworkPolicies "
+            "that allow DNS by the label k8s-app: kube-dns block it. The nodes need the image "
+            f"{inventory.settings.dns.image}; to do without it, set dns.provider: kubeforge"
+        ]
 
     if not (inventory.prefers_dns_pods and network_plugins.needs_dns_pods(inventory.settings)):
         return []
-    with stage.translate_api_errors():
-        return asyncio.run(find_warnings())
+    return api_session.run(state, find_warnings, doing="add-ons")
 
 
 async def unavailable_reason(api: rest.Client) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -24,6 +23,7 @@ from kubeforge.stages.addons import (
     sources,
     waiting,
 )
+from kubeforge.waiting import now
 
 ProgressCallback = Callable[[str], None]
 
@@ -57,7 +57,7 @@ class AddonDeployer:
         self._report_progress = report
         self.record = record
         self._is_fully_applied = record.is_fully_applied(addon.digest)
-        self._ready_deadline = time.monotonic() + addon.settings.timeout.total_seconds()
+        self._ready_deadline = now() + addon.settings.timeout.total_seconds()
         self.changes: list[server_side_apply.Change] = []
         self.applied_keys: list[objects.Key] = []
         self._job_digests: dict[str, str] = {}
@@ -115,9 +115,7 @@ class AddonDeployer:
         has_workloads = any(health.is_workload(manifest.object) for manifest in self._addon.manifests)
         seconds = server_side_apply.BRIEF_RETRY_SECONDS if _may_be_custom_kind(manifest.object) else 0
         deadline = (
-            self._ready_deadline
-            if seconds and has_workloads
-            else min(self._ready_deadline, time.monotonic() + seconds)
+            self._ready_deadline if seconds and has_workloads else min(self._ready_deadline, now() + seconds)
         )
         try:
             return await server_side_apply.retry_transient_errors(

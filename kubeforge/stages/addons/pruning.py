@@ -6,8 +6,6 @@ other objects.
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable, Iterable
 
 import msgspec
@@ -16,6 +14,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
+from kubeforge import waiting
 from kubeforge.stages.addons import kinds, object_order, objects, server_side_apply
 
 _DELETION_TIMEOUT_SECONDS = 60.0
@@ -176,14 +175,12 @@ async def _delete(api: rest.Client, removal: Removal) -> None:
 async def _wait_for_deletion(
     api: rest.Client, removals: list[Removal], report: Callable[[str], None]
 ) -> None:
-    deadline = time.monotonic() + _DELETION_TIMEOUT_SECONDS
-    remaining_removals = removals
-    while remaining_removals and time.monotonic() < deadline:
-        remaining_removals = [
-            removal
-            for removal in remaining_removals
-            if await server_side_apply.get_live_object(api, removal.resource, removal.key)
-        ]
-        if remaining_removals:
-            report(f"waiting until {remaining_removals[0].key} is gone")
-            await asyncio.sleep(_POLL_SECONDS)
+    """Raises: waiting.TimedOut, so that a controller is not deleted before it has finalized its objects."""
+    hint = "check the object's finalizers and their controller, and run the command again"
+    wait = waiting.ProgressTimeout(_DELETION_TIMEOUT_SECONDS, _POLL_SECONDS, report=report, hint=hint)
+    while removals := [
+        removal
+        for removal in removals
+        if await server_side_apply.get_live_object(api, removal.resource, removal.key)
+    ]:
+        await wait.sleep(f"waiting until {removals[0].key} is gone", state=len(removals))

@@ -5,11 +5,9 @@ Helm can only store records in the release's namespace, so an admission policy p
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import secrets
-import time
 from collections.abc import AsyncIterator, Callable
 
 from control_plane.api import errors as api_errors
@@ -20,6 +18,7 @@ from control_plane.api.resources import (
     VALIDATING_ADMISSION_POLICY_BINDINGS,
 )
 from control_plane.client import rest
+from kubeforge import waiting
 
 NAME = "kubeforge-helm-lock"
 TIMEOUT_SECONDS = 15.0
@@ -87,8 +86,8 @@ async def _wait_until_enforced(
     api: rest.Client, namespace: str, labels: dict[str, str], message: str
 ) -> bool:
     probe = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": NAME, "labels": labels}}
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
+    wait = waiting.ProgressTimeout(TIMEOUT_SECONDS, _POLL_SECONDS)
+    while True:
         try:
             await api.raw(
                 "POST",
@@ -100,8 +99,10 @@ async def _wait_until_enforced(
         except api_errors.StatusError as error:
             if message in error.message or api_errors.is_not_found(error):  # The namespace is gone.
                 return True
-        await asyncio.sleep(_POLL_SECONDS)
-    return False
+        try:
+            await wait.sleep("waiting until the lock is enforced")
+        except waiting.TimedOut:
+            return False
 
 
 async def _unlock(api: rest.Client) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
@@ -21,6 +20,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
+from kubeforge import waiting
 from kubeforge.stages.addons import kinds, objects
 from kubeforge.stages.builtin_objects import manifests
 
@@ -148,19 +148,19 @@ def _retry_seconds(error: Exception) -> float:
 async def retry_transient_errors(
     work: Callable[[], Awaitable[T]], deadline: float, report: Callable[[str], None]
 ) -> T:
-    """Retry `work` on transient errors until `deadline` (monotonic seconds), and return its result.
+    """Retry `work` on transient errors until `deadline` (of `waiting.now`), and return its result.
 
     Raises: its last error.
     """
-    start_time = time.monotonic()
+    wait, seconds = waiting.ProgressTimeout(0, POLL_SECONDS, report=report), deadline - waiting.now()
     while True:
         try:
             return await work()
         except (api_errors.StatusError, rest.Unavailable, kinds.UnknownKind) as error:
-            if time.monotonic() >= min(deadline, start_time + _retry_seconds(error)):
+            wait.timeout_seconds = min(seconds, _retry_seconds(error))
+            if wait.timeout_seconds <= 0:
                 raise
-            report(error_message(error))
-        await asyncio.sleep(POLL_SECONDS)
+            await wait.sleep(error_message(error), error=error)
 
 
 def first_invalid_field(error: Exception) -> str:

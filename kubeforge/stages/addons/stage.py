@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+import functools
+from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
@@ -17,7 +17,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import is_deleting
 from control_plane.api.resources import NAMESPACES
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.stages.addons import applied_records as notes
 from kubeforge.stages.addons import (
     cni_placement,
@@ -35,8 +35,8 @@ from kubeforge.stages.addons import (
     upgrade_policy,
     waiting,
 )
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
+from kubeforge.waiting import ProgressTimeout, sleep
 
 Progress = Callable[[str, str], None]
 _POLL_SECONDS = 1.0
@@ -53,13 +53,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 def has_addon_records(state: states.ClusterState) -> bool:
     """Return whether the cluster has records of applied add-ons. Raises: errors.VerifyError."""
-
-    async def check_records() -> bool:
-        async with admin_client.client(state) as api:
-            return bool(await notes.read(api))
-
-    with translate_api_errors():
-        return asyncio.run(check_records())
+    return bool(api_session.run(state, notes.read, doing="add-ons"))
 
 
 def plan(
@@ -69,14 +63,8 @@ def plan(
 
     Raises: errors.VerifyError if the API is unavailable.
     """
-
-    async def compute_changes() -> list[tuple[str, server_side_apply.Change]]:
-        async with admin_client.client(state) as api:
-            helm = helm_commands.Helm(state.super_admin_kubeconfig)
-            return await dry_run.plan_changes(api, helm, addons, kept)
-
-    with translate_api_errors():
-        return asyncio.run(compute_changes())
+    helm = helm_commands.Helm(state.super_admin_kubeconfig)
+    return api_session.run(state, lambda api: dry_run.plan_changes(api, helm, addons, kept), doing="add-ons")
 
 
 def run(
@@ -89,32 +77,10 @@ def run(
 
     Raises: errors.VerifyError naming the add-on, the object and the reason.
     """
-
-    async def reconcile() -> Result:
-        async with admin_client.client(state) as api:
-            return await _AddonReconciler(
-                api, helm_commands.Helm(state.super_admin_kubeconfig), addons, progress
-            ).reconcile_all(kept)
-
-    with translate_api_errors():
-        return asyncio.run(reconcile())
-
-
-@contextlib.contextmanager
-def translate_api_errors() -> Iterator[None]:
-    """Turn errors of the API into errors.VerifyError."""
-    try:
-        yield
-    except rest.Unavailable as error:
-        raise errors.VerifyError(
-            f"add-ons: the API is unavailable: {admin_client.failure_reason(error)}",
-            hint="see: kubeforge status",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(
-            f"add-ons: the API rejected a request: {server_side_apply.error_message(error)}",
-            hint="see: kubeforge logs -u kube-apiserver",
-        ) from error
+    helm = helm_commands.Helm(state.super_admin_kubeconfig)
+    return api_session.run(
+        state, lambda api: _AddonReconciler(api, helm, addons, progress).reconcile_all(kept), doing="add-ons"
+    )
 
 
 class _AddonReconciler:
@@ -227,12 +193,16 @@ class _AddonReconciler:
 
     async def _ensure_namespace(self, namespace: objects.Key, record: notes.AppliedRecord) -> bool:
         """Create the namespace if it is missing, and return whether the add-on owns it."""
-        deadline = time.monotonic() + _NAMESPACE_SECONDS
+        wait = ProgressTimeout(
+            _NAMESPACE_SECONDS,
+            _POLL_SECONDS,
+            report=functools.partial(self._report_progress, record.name),
+            hint=f"see: kubectl describe namespace {namespace.name}",
+        )
         while existing_namespace := await server_side_apply.get_live_object(self._api, NAMESPACES, namespace):
-            if not is_deleting(existing_namespace) or time.monotonic() > deadline:
+            if not is_deleting(existing_namespace):
                 return namespace in self._owned_keys
-            self._report_progress(record.name, f"waiting until the old {namespace} is gone")
-            await asyncio.sleep(_POLL_SECONDS)
+            await wait.sleep(f"waiting until the old {namespace} is gone")
         desired_namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace.name}}
         if change := await server_side_apply.apply(
             self._api, NAMESPACES, objects.with_addon_label(desired_namespace, record.name)
@@ -341,7 +311,7 @@ class _AddonReconciler:
         """Report what Helm is waiting for, because Helm prints nothing."""
         watched_objects: list[waiting.WatchedObject] = []
         while True:
-            await asyncio.sleep(_POLL_SECONDS)
+            await sleep(_POLL_SECONDS)
             with contextlib.suppress(api_errors.StatusError, rest.Unavailable):
                 watched_objects = watched_objects or await self._objects_to_watch(addon.name, namespace)
                 if unready_objects := await waiting.find_unready(self._api, watched_objects):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -14,6 +12,7 @@ from control_plane.api.resources import EVENTS, PODS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.stages.addons import health, objects, server_side_apply
+from kubeforge.waiting import ProgressTimeout, now
 
 _POLL_SECONDS = 0.5
 _MAX_NAMES_SHOWN = 3
@@ -60,28 +59,24 @@ async def wait_until_ready(
 ) -> None:
     """Wait until all objects are ready.
 
-    Raises: errors.VerifyError if one fails or `deadline` (monotonic seconds) passes.
+    Raises: errors.VerifyError if one fails or `deadline` (of `now`) passes.
     """
-    start_time = time.monotonic()
+    seconds = deadline - now()
+    wait = ProgressTimeout(seconds, _POLL_SECONDS, report=report)
     remaining_objects = list(watched)
     while remaining_objects:
         try:
             not_ready = await find_unready(api, remaining_objects)
         except (api_errors.StatusError, rest.Unavailable) as error:
-            if time.monotonic() > deadline:
-                raise
-            report(f"waiting for the API: {server_side_apply.error_message(error)}")
-            await asyncio.sleep(_POLL_SECONDS)
+            await wait.sleep(f"waiting for the API: {server_side_apply.error_message(error)}", error=error)
             continue
         unready_keys = {item.key for item in not_ready}
         remaining_objects = [item for item in remaining_objects if item[1] in unready_keys]
         if failed_object := next((item for item in not_ready if item.failed), None):
             raise unready_error(addon, [failed_object], "has failed")
-        if not_ready and time.monotonic() > deadline:
-            raise unready_error(addon, not_ready, f"is not ready after {deadline - start_time:.0f} s")
         if not_ready:
-            report(progress_summary(not_ready))
-            await asyncio.sleep(_POLL_SECONDS)
+            timed_out = unready_error(addon, not_ready, f"is not ready after {seconds:.0f} s")
+            await wait.sleep(progress_summary(not_ready), error=timed_out)
 
 
 def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:

@@ -7,7 +7,6 @@ configurations to a webhook, so they can always be deleted.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Mapping, Sequence
 
@@ -17,9 +16,8 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources
 from control_plane.api.meta import Object, annotations_of, labels_of, name_of
 from control_plane.client import rest
-from kubeforge import errors
-from kubeforge.stages.addons import applied_records, objects, sources, stage
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge import api_session, errors
+from kubeforge.stages.addons import applied_records, objects, sources
 from kubeforge.state import local as states
 
 _GROUP = "admissionregistration.k8s.io"
@@ -65,15 +63,16 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
 def find_stale_webhooks(addons: Sequence[sources.Addon], state: states.ClusterState) -> tuple[Webhook, ...]:
     """Return the webhooks of changed or removed add-ons, or none if the API is unavailable."""
 
-    async def find_with_client() -> tuple[Webhook, ...]:
-        async with admin_client.client(state) as api, asyncio.timeout(_API_TIMEOUT_SECONDS):
-            return await _find_stale_webhooks(api, {addon.name: addon for addon in addons})
-
     if not state.super_admin_kubeconfig.exists() or state.uninitialized_marker.exists():
         return ()
     try:
-        return asyncio.run(find_with_client())
-    except (rest.Unavailable, api_errors.StatusError, TimeoutError, errors.StateError):
+        return api_session.run(
+            state,
+            lambda api: _find_stale_webhooks(api, {addon.name: addon for addon in addons}),
+            patience=api_session.Patience.BRIEF,
+            timeout=_API_TIMEOUT_SECONDS,
+        )
+    except (api_session.ApiError, errors.StateError):
         return ()
 
 
@@ -116,12 +115,7 @@ def delete_broken_webhooks(webhooks: Sequence[Webhook], state: states.ClusterSta
     Raises: errors.VerifyError.
     """
 
-    async def delete_with_client() -> list[str]:
-        async with admin_client.client(state) as api:
-            return await _delete_broken_webhooks(api, webhooks)
-
-    with stage.translate_api_errors():
-        return asyncio.run(delete_with_client())
+    return api_session.run(state, lambda api: _delete_broken_webhooks(api, webhooks), doing="add-ons")
 
 
 async def _delete_broken_webhooks(api: rest.Client, webhooks: Sequence[Webhook]) -> list[str]:

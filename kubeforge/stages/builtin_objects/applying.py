@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from typing import Any
 
 import msgspec
@@ -13,6 +11,7 @@ from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
+from kubeforge import waiting
 from kubeforge.stages.builtin_objects import field_ownership, manifests
 from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER
 
@@ -28,15 +27,15 @@ _APPLY = "application/apply-patch+yaml"
 async def create(api: rest.Client, obj: Object, manager: str) -> None:
     """Create an object, retrying until the API servers serve its new CRD."""
     is_custom = _resource(obj).group == SNAPSHOT_CLASSES.group
-    deadline = time.monotonic() + (_CRD_SERVED_SECONDS if is_custom else 0)
+    wait = waiting.ProgressTimeout(_CRD_SERVED_SECONDS, _POLL_SECONDS)
     while True:
         try:
             await _send(api, "PATCH", obj, manager, dry_run=False)
             return
         except api_errors.StatusError as error:
-            if not api_errors.is_not_found(error) or time.monotonic() > deadline:
+            if not api_errors.is_not_found(error) or not (is_custom):
                 raise
-        await asyncio.sleep(_POLL_SECONDS)
+            await wait.sleep("waiting until the CRD is served", error=error)
 
 
 async def update(api: rest.Client, obj: Object, actual: Object, manager: str, *, dry_run: bool) -> Object:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
-from control_plane.api import errors as api_errors
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.config import providers
-from kubeforge.stages.builtin_objects import admin_client, creation_block, disk_cleanup, load_balancer_cleanup
+from kubeforge.stages.builtin_objects import creation_block, disk_cleanup, load_balancer_cleanup
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -36,11 +34,13 @@ def delete_cloud_resources(
     if not state.super_admin_kubeconfig.exists() or state.uninitialized_marker.exists():
         return {}
     try:
-        retained_resources = asyncio.run(_delete_cloud_resources(state, progress, force=force))
-    except (rest.Unavailable, api_errors.StatusError) as error:
+        retained_resources = api_session.run(
+            state, lambda api: _delete_cloud_resources(api, progress, force=force)
+        )
+    except api_session.ApiError as error:
         failure = errors.VerifyError(
             (
-                f"the API of cluster {name} is unavailable ({admin_client.failure_reason(error)}), "
+                f"the API of cluster {name} is unavailable ({error.reason}), "
                 "and only the cluster knows its load balancers and disks, which cost money"
             ),
             hint=(
@@ -62,20 +62,19 @@ def delete_cloud_resources(
 
 
 async def _delete_cloud_resources(
-    state: states.ClusterState, progress: Progress, *, force: bool = False
+    api: rest.Client, progress: Progress, *, force: bool = False
 ) -> dict[str, int]:
-    async with admin_client.client(state) as api:
-        try:
-            is_blocked = await creation_block.block_creation(api)
-            retained_disks = await _delete_load_balancers_and_disks(api, progress, force=force)
-            if not is_blocked:
-                await _require_nothing_recreated(api, progress)
-        except BaseException as error:
-            # The policy stays only if the machines are deleted next, because controllers run until then.
-            if not (force and isinstance(error, Exception)):
-                await creation_block.allow_creation(api)
-            raise
-        return retained_disks
+    try:
+        is_blocked = await creation_block.block_creation(api)
+        retained_disks = await _delete_load_balancers_and_disks(api, progress, force=force)
+        if not is_blocked:
+            await _require_nothing_recreated(api, progress)
+    except BaseException as error:
+        # The policy stays only if the machines are deleted next, because controllers run until then.
+        if not (force and isinstance(error, Exception)):
+            await creation_block.allow_creation(api)
+        raise
+    return retained_disks
 
 
 async def _delete_load_balancers_and_disks(
@@ -92,7 +91,7 @@ async def _delete_load_balancers_and_disks(
 
 async def _require_nothing_recreated(api: rest.Client, progress: Progress) -> None:
     progress("", "checking that no controller recreates a load balancer or a disk")
-    await asyncio.sleep(SETTLE_SECONDS)
+    await waiting.sleep(SETTLE_SECONDS)
     services = await load_balancer_cleanup.list_load_balancer_services(api)
     if services or await disk_cleanup.has_deletable_disks(api):
         raise errors.VerifyError(

@@ -5,10 +5,8 @@ Any controller may recreate a Service or a PVC, so the API server rejects them w
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
-import time
 
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
@@ -18,6 +16,7 @@ from control_plane.api.resources import (
     VALIDATING_ADMISSION_POLICY_BINDINGS,
 )
 from control_plane.client import rest
+from kubeforge import waiting
 
 NAME = "kubeforge-down"
 PROVISIONER_ANNOTATION = "volume.kubernetes.io/storage-provisioner"
@@ -73,11 +72,12 @@ async def block_creation(api: rest.Client) -> bool:
         except api_errors.StatusError as error:
             if not api_errors.is_already_exists(error):
                 return False
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not await _is_enforced(api):
-        if time.monotonic() > deadline:
-            return False
-        await asyncio.sleep(_POLL_SECONDS)
+    wait = waiting.ProgressTimeout(TIMEOUT_SECONDS, _POLL_SECONDS)
+    try:
+        while not await _is_enforced(api):
+            await wait.sleep("waiting until the policy is enforced")
+    except waiting.TimedOut:
+        return False
     return True
 
 

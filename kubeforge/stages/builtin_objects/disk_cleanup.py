@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import time
+import functools
 from collections.abc import Callable
 
 from control_plane.api import errors as api_errors
@@ -18,7 +17,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import errors, waiting
 from kubeforge.stages.builtin_objects import creation_block
 
 Progress = Callable[[str, str], None]
@@ -45,33 +44,24 @@ async def delete_provisioned_disks(api: rest.Client, progress: Progress) -> dict
     for storage_class in (await api.list(STORAGE_CLASSES)).items:
         if storage_class["provisioner"] in drivers:
             await _try_delete(api, STORAGE_CLASSES, storage_class)
-    try:
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            while deletable_volumes := _deletable_volumes(await _list_provisioned_volumes(api)):
-                progress(
-                    "", f"deleting the disks of {', '.join(sorted(map(_display_name, deletable_volumes)))}"
-                )
-                await _delete_pvcs_and_pods(api, deletable_volumes)
-                await asyncio.sleep(POLL_SECONDS)
-    except TimeoutError:
-        remaining_volumes = _deletable_volumes(await _list_provisioned_volumes(api))
-        raise errors.VerifyError(
-            (
-                f"these disks still exist after {TIMEOUT_SECONDS:.0f} s: "
-                f"{', '.join(sorted(map(_volume_handle, remaining_volumes)))}"
-            ),
-            hint=(
-                "see: kubectl describe pv; volumes with persistentVolumeReclaimPolicy Retain are never "
-                "deleted"
-            ),
-        ) from None
+    wait = waiting.ProgressTimeout(TIMEOUT_SECONDS, POLL_SECONDS, report=functools.partial(progress, ""))
+    while volumes := _deletable_volumes(await _list_provisioned_volumes(api)):
+        await _delete_pvcs_and_pods(api, volumes)
+        error = errors.VerifyError(
+            f"these disks still exist after {TIMEOUT_SECONDS:.0f} s: "
+            f"{', '.join(sorted(map(_volume_handle, volumes)))}",
+            hint="see: kubectl describe pv; volumes with persistentVolumeReclaimPolicy Retain are never "
+            "deleted",
+        )
+        names = ", ".join(sorted(map(_display_name, volumes)))
+        await wait.sleep(f"deleting the disks of {names}", error=error)
     return _retained_disk_sizes(await _list_provisioned_volumes(api))
 
 
 async def _wait_for_provisioning(api: rest.Client, progress: Progress) -> None:
     """Wait for the disks that are being created, because they exist before their PersistentVolumes do."""
-    deadline = time.monotonic() + PROVISIONING_SECONDS
-    while time.monotonic() < deadline:
+    wait = waiting.ProgressTimeout(PROVISIONING_SECONDS, POLL_SECONDS, report=functools.partial(progress, ""))
+    while True:
         volumes = (await api.list(PERSISTENT_VOLUMES)).items
         owners = {(volume["spec"].get("claimRef") or {}).get("uid") for volume in volumes}
         names = sorted(
@@ -83,8 +73,11 @@ async def _wait_for_provisioning(api: rest.Client, progress: Progress) -> None:
         )
         if not names:
             return
-        progress("", f"waiting for the disks that are being created for {', '.join(names)}")
-        await asyncio.sleep(POLL_SECONDS)
+        try:
+            await wait.sleep(f"waiting for the disks that are being created for {', '.join(names)}")
+        except waiting.TimedOut as error:  # A PVC that can never be provisioned must not block `down`.
+            progress("", error.message)
+            return
 
 
 async def has_deletable_disks(api: rest.Client) -> bool:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable
 
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, is_deleting, name_of, namespace_of
 from control_plane.api.resources import SERVICES
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import errors, waiting
 
 Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 180.0
@@ -24,14 +22,9 @@ async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
 
     Raises: errors.VerifyError after TIMEOUT_SECONDS; rest.Unavailable, api_errors.StatusError.
     """
-    deadline, last_error = time.monotonic() + TIMEOUT_SECONDS, ""
+    wait, last_error = waiting.ProgressTimeout(TIMEOUT_SECONDS, POLL), ""
     while services := await list_load_balancer_services(api):
         names = ", ".join(sorted(f"{namespace_of(service)}/{name_of(service)}" for service in services))
-        if time.monotonic() > deadline:
-            raise errors.VerifyError(
-                f"the load balancers of {names} still exist after {TIMEOUT_SECONDS:.0f} s{last_error}",
-                hint="see kubectl describe service, and kubeforge logs -u cloud-controller-manager",
-            )
         progress("", f"deleting the load balancers of {names}")
         for service in (service for service in services if not is_deleting(service)):
             try:
@@ -39,7 +32,11 @@ async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
             except api_errors.StatusError as error:  # A Service that remains is listed again.
                 if not api_errors.is_not_found(error):
                     last_error = f" ({error.message})"
-        await asyncio.sleep(POLL)
+        timed_out = errors.VerifyError(
+            f"the load balancers of {names} still exist after {TIMEOUT_SECONDS:.0f} s{last_error}",
+            hint="see kubectl describe service, and kubeforge logs -u cloud-controller-manager",
+        )
+        await wait.sleep(timed_out.message, error=timed_out)
 
 
 async def list_load_balancer_services(api: rest.Client) -> list[Object]:

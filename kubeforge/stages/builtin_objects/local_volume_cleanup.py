@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 
 from control_plane.api import errors as api_errors
@@ -11,7 +10,7 @@ from control_plane.api.data_sources import CONTENT_BOUND_FINALIZER, MANAGED_BY, 
 from control_plane.api.meta import Object, name_of
 from control_plane.api.resources import PERSISTENT_VOLUMES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge import api_session
 from kubeforge.state import local as states
 
 
@@ -20,20 +19,18 @@ def delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> tu
     if not names or not state.super_admin_kubeconfig.exists():
         return ()
     try:
-        return tuple(asyncio.run(_delete_local_volumes(state, names)))
-    except (rest.Unavailable, api_errors.StatusError) as error:
-        reason = admin_client.failure_reason(error)
+        return tuple(api_session.run(state, lambda api: _delete_local_volumes(api, names)))
+    except api_session.ApiError as error:
         return (
             (
                 f"the PersistentVolumes on the disks of {', '.join(names)} could not be removed from the "
-                f"cluster: {reason}"
+                f"cluster: {error.reason}"
             ),
         )
 
 
-async def _delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> list[str]:
-    async with admin_client.client(state) as api:
-        return [message for name in names if (message := await delete_node_volumes(api, name))]
+async def _delete_local_volumes(api: rest.Client, names: Sequence[str]) -> list[str]:
+    return [message for name in names if (message := await delete_node_volumes(api, name))]
 
 
 async def delete_node_volumes(api: rest.Client, name: str) -> str:

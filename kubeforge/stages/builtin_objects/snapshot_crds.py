@@ -5,8 +5,6 @@ They stay when node-storage is disabled, because deleting them would delete all 
 
 from __future__ import annotations
 
-import asyncio
-import time
 from typing import Final
 
 from control_plane.api import errors as api_errors
@@ -14,6 +12,7 @@ from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object, annotations_of, name_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
+from kubeforge import waiting
 
 CRDS: Final = GroupVersionResource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False
@@ -59,12 +58,12 @@ async def create(api: rest.Client, resource: GroupVersionResource, obj: Object, 
 
     Raises: StatusError, Unavailable.
     """
-    deadline = time.monotonic() + (_SERVED_SECONDS if resource.group == SNAPSHOT_CLASSES.group else 0)
+    wait = waiting.ProgressTimeout(_SERVED_SECONDS, _POLL)
     while True:
         try:
             await api.create(resource, obj, namespace)
             return
         except api_errors.StatusError as error:
-            if not api_errors.is_not_found(error) or time.monotonic() > deadline:
+            if not api_errors.is_not_found(error) or resource.group != SNAPSHOT_CLASSES.group:
                 raise
-        await asyncio.sleep(_POLL)
+            await wait.sleep("waiting until the CRD is served", error=error)

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
-import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from threading import Event
 
 import msgspec
@@ -19,7 +18,8 @@ from control_plane.api import resources as api_resources
 from control_plane.api.meta import Object, labels_of
 from control_plane.api.node_storage import DRIVER
 from control_plane.client import rest
-from kubeforge import errors, resources
+from kubeforge import api_session, errors, resources, waiting
+from kubeforge.api_session import FIELD_MANAGER, wait_for_api_ready
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
@@ -33,15 +33,8 @@ from kubeforge.stages.builtin_objects import (
     revocation_record,
     snapshot_crds,
 )
-from kubeforge.stages.builtin_objects.admin_client import (
-    FIELD_MANAGER,
-    client,
-    failure_reason,
-    wait_for_api_ready,
-)
 from kubeforge.stages.builtin_objects.gateway_api import crds as gateway_api
 from kubeforge.state import local as states
-from kubeforge.waiting import ProgressTimeout
 
 Progress = Callable[[str, str], None]
 TOKEN_TTL = datetime.timedelta(hours=2)
@@ -73,8 +66,8 @@ def run(
 
     Raises: errors.VerifyError if the API is unavailable or rejects a request, or nodes do not join in time.
     """
-    return asyncio.run(
-        _translate_api_errors(_run_stage(inventory, state, bootstrap_token, progress, limit), inventory)
+    return api_session.run(
+        state, lambda api: _run_stage(api, inventory, state, bootstrap_token, progress, limit)
     )
 
 
@@ -82,7 +75,11 @@ def apply_when_api_ready(
     inventory: model.Inventory, state: states.ClusterState, bootstrap_token: str, stop: Event
 ) -> tuple[Change, ...]:
     """Apply the objects once an API server responds, unless `stop` is set first. `run` reports errors."""
-    return asyncio.run(_apply_when_api_ready(inventory, state, bootstrap_token, stop))
+    return api_session.run(
+        state,
+        lambda api: _apply_when_api_ready(api, inventory, state, bootstrap_token, stop),
+        patience=api_session.Patience.BRIEF,
+    )
 
 
 def apply(
@@ -92,8 +89,8 @@ def apply(
 
     Raises: errors.VerifyError.
     """
-    return asyncio.run(
-        _translate_api_errors(_apply_and_label_nodes(inventory, state, progress, bootstrap_token), inventory)
+    return api_session.run(
+        state, lambda api: _apply_and_label_nodes(api, inventory, state, progress, bootstrap_token)
     )
 
 
@@ -102,86 +99,62 @@ def plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tupl
 
     Raises: errors.VerifyError when the API does not answer.
     """
-    return asyncio.run(_translate_api_errors(_plan_changes(inventory, state), inventory))
-
-
-async def _translate_api_errors(
-    operation: Awaitable[tuple[Change, ...]], inventory: model.Inventory
-) -> tuple[Change, ...]:
-    try:
-        return await operation
-    except rest.Unavailable as error:
-        raise errors.VerifyError(
-            f"the API at {inventory.api_url} is unavailable: {failure_reason(error)}",
-            hint="see: kubeforge status, and kubeforge logs -u kube-apiserver",
-        ) from error
-    except TimeoutError as error:
-        raise errors.VerifyError(
-            f"the API at {inventory.api_url} did not become ready: {error}",
-            hint="see: kubeforge logs -u kube-apiserver",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(
-            f"the API rejected a request: {error.message}", hint="see: kubeforge logs -u kube-apiserver"
-        ) from error
+    return api_session.run(state, lambda api: _plan_changes(api, inventory, state))
 
 
 async def _run_stage(
+    api: rest.Client,
     inventory: model.Inventory,
     state: states.ClusterState,
     token: str,
     progress: Progress,
     limit: Collection[str] | None = None,
 ) -> tuple[Change, ...]:
-    async with client(state) as api:
-        progress("", "waiting for the API")
-        await wait_for_api_ready(api, API_DEADLINE)
-        progress("", "applying manifests")
-        await creation_block.remove_leftover_block(api)
-        changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
-        changes += await _label_nodes(api, inventory, progress, limit)
-        await delete_bootstrap_tokens(api)
+    progress("", "waiting for the API")
+    await wait_for_api_ready(api, API_DEADLINE)
+    progress("", "applying manifests")
+    await creation_block.remove_leftover_block(api)
+    changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
+    changes += await _label_nodes(api, inventory, progress, limit)
+    await delete_bootstrap_tokens(api)
     return tuple(changes)
 
 
 async def _apply_and_label_nodes(
-    inventory: model.Inventory, state: states.ClusterState, progress: Progress, token: str
+    api: rest.Client, inventory: model.Inventory, state: states.ClusterState, progress: Progress, token: str
 ) -> tuple[Change, ...]:
-    async with client(state) as api:
-        await wait_for_api_ready(api, API_DEADLINE)
-        changes = await _apply_objects(api, inventory, state, token, dry_run=False)
-        return (*changes, *await _label_nodes(api, inventory, progress))
+    await wait_for_api_ready(api, API_DEADLINE)
+    changes = await _apply_objects(api, inventory, state, token, dry_run=False)
+    return (*changes, *await _label_nodes(api, inventory, progress))
 
 
 async def _apply_when_api_ready(
-    inventory: model.Inventory, state: states.ClusterState, token: str, stop: Event
+    api: rest.Client, inventory: model.Inventory, state: states.ClusterState, token: str, stop: Event
 ) -> tuple[Change, ...]:
-    async with client(state) as api:
-        while not stop.is_set():
-            start_time = time.monotonic()
-            try:
-                await api.raw("GET", "/readyz")
-                # Disabled add-ons keep their permissions until their services have stopped.
-                return tuple(await _apply_objects(api, inventory, state, token, dry_run=False, removes=False))
-            except (rest.Unavailable, api_errors.StatusError):
-                # A server that responds slowly needs its CPU time to start.
-                await asyncio.to_thread(
-                    stop.wait, max(POLL_SECONDS, min(10.0, 4 * (time.monotonic() - start_time)))
-                )
+    while not stop.is_set():
+        start_time = waiting.now()
+        try:
+            await api.raw("GET", "/readyz")
+            # Disabled add-ons keep their permissions until their services have stopped.
+            return tuple(await _apply_objects(api, inventory, state, token, dry_run=False, removes=False))
+        except (rest.Unavailable, api_errors.StatusError):
+            # A server that responds slowly needs its CPU time to start.
+            await asyncio.to_thread(stop.wait, max(POLL_SECONDS, min(10.0, 4 * (waiting.now() - start_time))))
     return ()
 
 
-async def _plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
-    async with client(state) as api:
-        await api.raw("GET", "/readyz")
-        changes = await _apply_objects(api, inventory, state, "", dry_run=True, prunes=True)
-        nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
-        for machine in inventory.cluster:
-            node = nodes.get(machine.name)
-            if node is None:
-                changes.append(Change(name=f"Node {machine.name}", action="join"))
-            elif patch := node_labeling.patch(inventory, machine, node):
-                changes.append(_node_change(machine.name, patch))
+async def _plan_changes(
+    api: rest.Client, inventory: model.Inventory, state: states.ClusterState
+) -> tuple[Change, ...]:
+    await api.raw("GET", "/readyz")
+    changes = await _apply_objects(api, inventory, state, "", dry_run=True, prunes=True)
+    nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
+    for machine in inventory.cluster:
+        node = nodes.get(machine.name)
+        if node is None:
+            changes.append(Change(name=f"Node {machine.name}", action="join"))
+        elif patch := node_labeling.patch(inventory, machine, node):
+            changes.append(_node_change(machine.name, patch))
     return tuple(changes)
 
 
@@ -414,7 +387,7 @@ async def _label_nodes(
         for machine in inventory.cluster
         if only_names is None or machine.name in only_names
     }
-    limit = ProgressTimeout(NODES_DEADLINE)
+    wait = waiting.ProgressTimeout(NODES_DEADLINE)
     while pending_machines:
         nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
         for name in [name for name in pending_machines if name in nodes]:
@@ -424,15 +397,13 @@ async def _label_nodes(
                 changes.append(_node_change(name, patch))
         if not pending_machines:
             break
-        limit.observe_state(len(pending_machines))
-        if limit.is_expired:
-            raise errors.VerifyError(
-                f"{_join_sorted(pending_machines)} did not join the cluster within {NODES_DEADLINE:.0f} s",
-                hint=f"see: kubeforge logs -u kubelet -m {next(iter(pending_machines))}",
-            )
         for name in pending_machines:
             progress(name, "joining")
-        await asyncio.sleep(limit.poll_interval)
+        error = errors.VerifyError(
+            f"{_join_sorted(pending_machines)} did not join the cluster within {NODES_DEADLINE:.0f} s",
+            hint=f"see: kubeforge logs -u kubelet -m {next(iter(pending_machines))}",
+        )
+        await wait.sleep("waiting for nodes to join", state=len(pending_machines), error=error)
     return changes
 
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.api import node_storage
 from control_plane.api.meta import Object, annotations_of, labels_of, name_of
 from control_plane.api.resources import PERSISTENT_VOLUMES
-from control_plane.client import rest
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge import api_session
 from kubeforge.state import local as states
 
 TIMEOUT = 10.0
@@ -55,18 +52,13 @@ def volumes_at_risk(
 def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:
     """List the cluster's volumes and filter them with `volumes_at_risk`. Raises: Unknown."""
 
-    async def list_volumes() -> list[Object]:
-        async with asyncio.timeout(TIMEOUT), admin_client.client(state) as api:
-            return (await api.list(PERSISTENT_VOLUMES)).items
-
     if not state.super_admin_kubeconfig.exists() or (nodes is not None and not nodes):
         return []
     try:
-        return volumes_at_risk(asyncio.run(list_volumes()), nodes, cloud=cloud)
-    except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
-        raise VolumeListError(
-            admin_client.failure_reason(error) or f"no response within {TIMEOUT:.0f} s"
-        ) from error
+        volumes = api_session.run(state, lambda api: api.list(PERSISTENT_VOLUMES), timeout=TIMEOUT)
+    except api_session.ApiError as error:
+        raise VolumeListError(error.reason) from error
+    return volumes_at_risk(volumes.items, nodes, cloud=cloud)
 
 
 def data_loss_warnings(

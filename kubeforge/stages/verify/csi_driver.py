@@ -5,17 +5,16 @@ Only the inventory's nodes count, so that a dead machine does not block its own 
 
 from __future__ import annotations
 
-import asyncio
+import functools
 from collections.abc import Callable, Collection
 
 from control_plane.api import resources
 from control_plane.api.meta import Object, is_deleting, labels_of, name_of
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.config.providers import interface
 from kubeforge.inventory import hybrid, model
 from kubeforge.stages.builtin_objects import csi
-from kubeforge.stages.verify import retrying_client
 
 CHECK = "the CSI driver is ready"
 DEADLINE = 300.0
@@ -38,20 +37,17 @@ async def wait_until_ready(
     if driver is None:
         return ()
     nodes = {machine.name for machine in inventory.cluster if not hybrid.is_outside_cloud(machine)}
-    limit = retrying_client.progress_timeout(api, DEADLINE, POLL)
+    limit = api_session.wait_for(api, DEADLINE, POLL, report=functools.partial(progress, ""))
     while problems := await _find_problems(api, driver, nodes, explain):
-        limit.observe_state(len(problems))
-        if limit.is_expired:
-            lines = [f"the CSI driver {driver.name} is not ready, so PVCs get no disks:", *problems]
-            raise errors.VerifyError(
-                "\n".join(lines[: _MAX_PROBLEMS_SHOWN + 1]),
-                hint=(
-                    f"see: kubectl describe pod -n {_NAMESPACE} -l '{_pod_selector(driver)}'; "
-                    "images.csi names other images, and cloud.csi: false removes the driver"
-                ),
-            )
-        progress("", f"waiting for the CSI driver: {problems[0]}")
-        await asyncio.sleep(limit.poll_interval)
+        lines = [f"the CSI driver {driver.name} is not ready, so PVCs get no disks:", *problems]
+        error = errors.VerifyError(
+            "\n".join(lines[: _MAX_PROBLEMS_SHOWN + 1]),
+            hint=(
+                f"see: kubectl describe pod -n {_NAMESPACE} -l '{_pod_selector(driver)}'; "
+                "images.csi names other images, and cloud.csi: false removes the driver"
+            ),
+        )
+        await limit.sleep(f"waiting for the CSI driver: {problems[0]}", state=len(problems), error=error)
     return (CHECK,)
 
 

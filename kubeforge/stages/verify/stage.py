@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
@@ -18,13 +17,13 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources as api_resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import errors, resources
+from kubeforge import api_session, errors, resources, waiting
 from kubeforge.config import families
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import admin_client, manifests
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.verify import csi_driver, external_cni, machine_paths, retrying_client
+from kubeforge.stages.verify import csi_driver, external_cni, machine_paths
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -90,31 +89,26 @@ def run(
             machine for machine in inventory.machines if machine.name in limit or machine.name not in workers
         )
         inventory = msgspec.structs.replace(inventory, machines=tuple(checked_machines))
-    try:
-        return asyncio.run(_verify_cluster(inventory, state, progress))
-    except rest.Unavailable as error:
-        raise errors.VerifyError(
-            f"the API at {inventory.api_url} became unavailable: {admin_client.failure_reason(error)}",
-            hint="if it was only overloaded, run the command again; see: kubeforge logs -u kube-apiserver",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(
-            f"the API rejected a request during verification: {error.message}"
-        ) from error
+    return api_session.run(
+        state,
+        lambda api: _verify_cluster(api, inventory, state, progress),
+        doing="verification",
+        hint="if it was only overloaded, run the command again; see: kubeforge logs -u kube-apiserver",
+        patience=api_session.Patience.LONG,
+    )
 
 
 async def _verify_cluster(
-    inventory: model.Inventory, state: states.ClusterState, progress: Progress
+    api: rest.Client, inventory: model.Inventory, state: states.ClusterState, progress: Progress
 ) -> Result:
-    async with admin_client.client(state, retrying_client.RetryingClient) as api:
-        nodes = await _wait_for_ready_nodes(api, inventory, progress)
-        if "kubelet-access" not in inventory.settings.upgrade.skip_checks:
-            await _wait_for_reachable_kubelets(api, nodes)
-        await machine_paths.delete_rollout_namespaces(api)
-        if pending_nodes := [node.name for node in nodes if not node.ready]:
-            return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending_nodes),))
-        checks = await _run_network_probe(api, inventory, state, progress)
-        checks += await csi_driver.wait_until_ready(api, inventory, progress, pod_failure_reason)
+    nodes = await _wait_for_ready_nodes(api, inventory, progress)
+    if "kubelet-access" not in inventory.settings.upgrade.skip_checks:
+        await _wait_for_reachable_kubelets(api, nodes)
+    await machine_paths.delete_rollout_namespaces(api)
+    if pending_nodes := [node.name for node in nodes if not node.ready]:
+        return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending_nodes),))
+    checks = await _run_network_probe(api, inventory, state, progress)
+    checks += await csi_driver.wait_until_ready(api, inventory, progress, pod_failure_reason)
     return Result(nodes=nodes, checks=checks)
 
 
@@ -156,10 +150,10 @@ def node_info(node: Object) -> NodeInfo:
 async def _wait_for_ready_nodes(
     api: rest.Client, inventory: model.Inventory, progress: Progress
 ) -> tuple[NodeInfo, ...]:
-    start_time = time.monotonic()
+    start_time = waiting.now()
     expected_nodes = {machine.name for machine in inventory.cluster}
     reported_nodes: set[str] = set()
-    timeout = retrying_client.progress_timeout(api, NODES_DEADLINE, POLL)
+    timeout = api_session.wait_for(api, NODES_DEADLINE, POLL)
     while True:
         nodes = [node for node in await list_nodes(api) if node.name in expected_nodes]
         for node in nodes:
@@ -172,38 +166,34 @@ async def _wait_for_ready_nodes(
         )
         if not pending_nodes or (
             lacks_cni
-            and time.monotonic() > start_time + external_cni.network_timeout_seconds(inventory.settings)
+            and waiting.now() > start_time + external_cni.network_timeout_seconds(inventory.settings)
         ):
             return tuple(sorted(nodes, key=lambda node: node.name))
         unknown_nodes = [node.name for node in nodes if node.name in pending_nodes and node.ready]
         waits_for_cloud = len(unknown_nodes) == len(pending_nodes)
         timeout.timeout_seconds = CLOUD_DEADLINE if waits_for_cloud else NODES_DEADLINE
-        timeout.observe_state({node.name: (node.ready, node.unknown) for node in nodes})
-        if timeout.is_expired:
-            if waits_for_cloud:
-                raise errors.VerifyError(
-                    (
-                        "the cloud controller manager has not initialized "
-                        f"{', '.join(sorted(unknown_nodes))}, so no pods can run there"
-                    ),
-                    hint="see: kubeforge logs -u cloud-controller-manager",
-                )
+        for name in pending_nodes:
+            is_unknown = name in unknown_nodes
+            progress(
+                name, "waiting for the cloud controller manager" if is_unknown else "waiting to be Ready"
+            )
+        if waits_for_cloud:
+            error = errors.VerifyError(
+                "the cloud controller manager has not initialized "
+                f"{', '.join(sorted(unknown_nodes))}, so no pods can run there",
+                hint="see: kubeforge logs -u cloud-controller-manager",
+            )
+        else:
             reasons = {node.name: node.reason for node in nodes}
             lines = [
                 f"{name} is not Ready: {reasons.get(name, 'it has not joined')}"
                 for name in sorted(pending_nodes)
             ]
-            raise errors.VerifyError(
+            error = errors.VerifyError(
                 "\n".join(lines), hint=f"see: kubeforge logs -u kubelet -m {min(pending_nodes)}"
             )
-        for name in pending_nodes:
-            progress(
-                name,
-                "waiting for the cloud controller manager"
-                if name in unknown_nodes
-                else "waiting to be Ready",
-            )
-        await asyncio.sleep(timeout.poll_interval)
+        readiness = {node.name: (node.ready, node.unknown) for node in nodes}
+        await timeout.sleep(error.message, state=readiness, error=error)
 
 
 async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, ...]) -> None:
@@ -213,7 +203,7 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
 
     Raises: errors.VerifyError.
     """
-    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
+    limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     for node in nodes:
         limit.observe_state(node.name)
         while True:
@@ -221,12 +211,10 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
                 await api.raw("GET", f"/api/v1/nodes/{node.name}/proxy/healthz")
                 break
             except api_errors.StatusError as error:
-                if limit.is_expired:
-                    raise _unreachable_kubelet(node.name, error.message) from error
+                await limit.sleep(error.message, error=_unreachable_kubelet(node.name, error.message))
             except rest.Unavailable as error:
                 await api.raw("GET", "/version")  # This raises if the API server itself is unavailable.
-                raise _unreachable_kubelet(node.name, admin_client.failure_reason(error)) from error
-            await asyncio.sleep(limit.poll_interval)
+                raise _unreachable_kubelet(node.name, api_session.failure_reason(error)) from error
 
 
 def _unreachable_kubelet(name: str, reason: str) -> errors.VerifyError:
@@ -295,7 +283,7 @@ async def _wait_for_service_account(api: rest.Client) -> None:
 
     Raises: errors.VerifyError.
     """
-    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
+    limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     while True:
         try:
             await api.get(api_resources.SERVICE_ACCOUNTS, "default", NAMESPACE)
@@ -303,12 +291,11 @@ async def _wait_for_service_account(api: rest.Client) -> None:
         except api_errors.StatusError as error:
             if not api_errors.is_not_found(error):
                 raise
-            if limit.is_expired:
-                raise errors.VerifyError(
-                    ("a new namespace gets no service account, so the controller manager is not working"),
-                    hint="see: kubeforge logs -u kube-controller-manager",
-                ) from error
-        await asyncio.sleep(limit.poll_interval)
+        missing = errors.VerifyError(
+            "a new namespace gets no service account, so the controller manager is not working",
+            hint="see: kubeforge logs -u kube-controller-manager",
+        )
+        await limit.sleep("waiting for the service account", error=missing)
 
 
 async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str:
@@ -316,7 +303,7 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
 
     Raises: errors.VerifyError.
     """
-    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
+    limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     while True:
         pods = {pod["metadata"]["name"]: pod for pod in (await api.list(api_resources.PODS, NAMESPACE)).items}
         for pod in pods.values():
@@ -347,11 +334,12 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
             has_warning = any(event.get("type") == "Warning" for event in events)
             is_only_slow = "client" in pods and not has_warning and all(map(_is_active, pods.values()))
             limit.timeout_seconds = SLOW_PODS_DEADLINE if is_only_slow else PODS_DEADLINE
-        if limit.is_expired:
+        try:
+            await limit.sleep("waiting for the client pod")
+        except waiting.TimedOut as error:
             raise errors.VerifyError(
                 "\n".join(await _pod_problems(api, pods)), hint=stuck_pod_hint(pods.values(), node)
-            )
-        await asyncio.sleep(limit.poll_interval)
+            ) from error
 
 
 def stuck_pod_hint(pods: Iterable[Object], node: str) -> str:
@@ -452,17 +440,16 @@ def _parse_passed_checks(output: str) -> tuple[str, ...]:
 
 async def _delete_namespace(api: rest.Client, *, wait: bool = True) -> None:
     """Remove the namespace; with `wait`, until it is gone."""
-    limit = retrying_client.progress_timeout(api, PODS_DEADLINE, POLL)
+    limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     try:
         await api.delete(api_resources.NAMESPACES, NAMESPACE)
         while wait:
             await api.get(api_resources.NAMESPACES, NAMESPACE)
-            if limit.is_expired:
-                raise errors.VerifyError(
-                    f"the namespace {NAMESPACE} of an earlier verification is stuck terminating",
-                    hint="see: kubeforge logs -u kube-controller-manager",
-                )
-            await asyncio.sleep(limit.poll_interval)
+            stuck = errors.VerifyError(
+                f"the namespace {NAMESPACE} of an earlier verification is stuck terminating",
+                hint="see: kubeforge logs -u kube-controller-manager",
+            )
+            await limit.sleep(f"waiting until the namespace {NAMESPACE} is gone", error=stuck)
     except api_errors.StatusError as error:
         if not api_errors.is_not_found(error):
             raise

@@ -16,9 +16,9 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils import replies
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from kubeforge import api_session
 from kubeforge.cli import common
 from kubeforge.inventory import load, members
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.bundle import release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.pki import stage as pki
@@ -159,9 +159,9 @@ class Cluster:
         """Leaves out the state's copy on the control plane and the wheels, and points to the API server."""
         monkeypatch.setenv("XDG_CACHE_HOME", str(self.directory / "cache"))
         monkeypatch.setattr(release, "release_name", lambda: self._release)
-        load_kubeconfig = admin_client.config.load_kubeconfig
+        load_kubeconfig = api_session.config.load_kubeconfig
         monkeypatch.setattr(
-            admin_client.config, "load_kubeconfig", lambda path: load_kubeconfig(str(kubeconfig))
+            api_session.config, "load_kubeconfig", lambda path: load_kubeconfig(str(kubeconfig))
         )
         session = types.SimpleNamespace(fetched_newer_state=False)
         session.acquire_locks = session.release_locks = session.publish = lambda *arguments, **options: None

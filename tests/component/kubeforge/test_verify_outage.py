@@ -12,9 +12,8 @@ import yaml
 from control_plane.api.errors import StatusError
 from control_plane.client import rest
 from control_plane.client.config import ClientConfig
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import load
-from kubeforge.stages.verify import retrying_client
 from kubeforge.stages.verify import stage as verify
 from tests.component.kubeforge.admin_host import operator  # noqa: F401  (fixtures)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
@@ -66,36 +65,9 @@ def test_verify_outlasts_a_few_failed_requests(operator, inventory):  # noqa: F8
 
 
 def test_verify_reports_an_api_that_stays_unavailable(operator, inventory, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(retrying_client, "OUTAGE_SECONDS", 0.5)
-    with pytest.raises(errors.VerifyError, match=r"became unavailable: \w"):
+    monkeypatch.setitem(api_session.RETRY_SECONDS, api_session.Patience.LONG, 0.5)
+    with pytest.raises(errors.VerifyError, match=r"is unavailable: \w"):
         asyncio.run(verify_through_relay(operator.state, inventory, failures=1000))
-
-
-@pytest.mark.parametrize(
-    ("method", "error", "attempts"),
-    [
-        pytest.param("GET", StatusError(500, "ServerTimeout", "please try again"), 2, id="server-timeout"),
-        pytest.param("GET", StatusError(504, "Timeout", "timed out"), 2, id="gateway-timeout"),
-        pytest.param("GET", StatusError(429, "TooManyRequests", "busy"), 2, id="throttled"),
-        pytest.param("GET", StatusError(500, "InternalError", "no route to the kubelet"), 1, id="broken"),
-        pytest.param("POST", StatusError(500, "ServerTimeout", "please try again"), 1, id="write"),
-    ],
-)
-async def test_only_reads_that_an_overloaded_server_rejects_are_repeated(
-    monkeypatch, method, error, attempts
-):
-    requests = []
-
-    async def fail_once(_, *request):
-        requests.append(request)
-        if len(requests) == 1:
-            raise error
-        return b"{}"
-
-    monkeypatch.setattr(rest.Client, "raw", fail_once)
-    with contextlib.suppress(StatusError):
-        await retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1")).raw(method, "/api")
-    assert len(requests) == attempts
 
 
 async def test_outage_does_not_count_as_time_without_progress(monkeypatch):
@@ -110,7 +82,7 @@ async def test_outage_does_not_count_as_time_without_progress(monkeypatch):
     monkeypatch.setattr(rest.Client, "raw", respond)
     monkeypatch.setattr(verify, "PODS_DEADLINE", 1.0)
     await verify._wait_for_service_account(
-        retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1"))
+        api_session.Client(ClientConfig(server="https://127.0.0.1:1"), api_session.Patience.LONG)
     )
     assert responses == []
 
@@ -122,7 +94,7 @@ async def test_kubelet_that_never_responds_is_named(monkeypatch):
         return b"{}"
 
     monkeypatch.setattr(rest.Client, "raw", respond)
-    monkeypatch.setattr(retrying_client, "OUTAGE_SECONDS", 0.0)
-    api = retrying_client.RetryingClient(ClientConfig(server="https://127.0.0.1:1"))
+    monkeypatch.setitem(api_session.RETRY_SECONDS, api_session.Patience.LONG, 0.0)
+    api = api_session.Client(ClientConfig(server="https://127.0.0.1:1"), api_session.Patience.LONG)
     with pytest.raises(errors.VerifyError, match="cannot reach the kubelet of w1: timed out"):
         await verify._wait_for_reachable_kubelets(api, (verify.node_info({"metadata": {"name": "w1"}}),))
