@@ -203,7 +203,8 @@
     - name: Remove what is no longer wanted
       kubeforge.machine.prune:
         features: "{{ kubeforge_feature_table_json }}"
-        wanted: "{{ kubeforge_features }}"
+        # `kubeforge` first stops the leaving ones in waves: see kubeforge/operations/upgrade/feature_removal.py.
+        wanted: "{{ kubeforge_features + kubeforge_leaving_features | default([]) }}"
         volume_directory: "{{ node_storage_path if 'node-storage' in kubeforge_features else '' }}"
         held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"
         # A virtual IP that is given up has to serve until every node has the new address.

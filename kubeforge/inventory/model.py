@@ -32,6 +32,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """A machine in the inventory, with its Ansible `variables` and the decoded KubeForge ones.
 
     `size` comes from its local pool. `second` is its address in the other IP family, if known.
+    `leaving_features` are turned off, but stay on the machine until a rollout has stopped them.
     """
 
     name: str
@@ -43,6 +44,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     taints: tuple[Mapping[str, str], ...] | None = None
     size: str = ""
     kubelet: kubelets.KubeletSettings = kubelets.KubeletSettings()
+    leaving_features: tuple[str, ...] = ()
 
     @property
     def is_node(self) -> bool:

@@ -15,7 +15,14 @@ from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials, deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
-from kubeforge.operations.upgrade import draining, etcd, kubernetes_version, os_updates, upgrade
+from kubeforge.operations.upgrade import (
+    draining,
+    etcd,
+    feature_removal,
+    kubernetes_version,
+    os_updates,
+    upgrade,
+)
 from kubeforge.stages.addons import dns_pods
 from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhook_cleanup as webhooks
@@ -277,15 +284,33 @@ def _revoke_shared_certificates(context: Context, outcome: Outcome) -> None:
         context.held.publish(outcome.inventory.settings.name, new=False)
 
 
+def remove_features(context: Context, outcome: Outcome, stops: str) -> Outcome:
+    """Stop the features that are turned off, and only then delete their files and objects."""
+    if not (leaving := feature_removal.due(outcome.inventory, stops, context.scope)):
+        return outcome
+    step = context.reporter.step
+    outcome = update_outcome(
+        outcome, inventory=feature_removal.run(outcome.inventory, context.state, leaving, step)
+    )
+    outcome = _roll_out_again(context, outcome)
+    changed_objects = builtin_objects.run(outcome.inventory, context.state, "", step, context.scope.limit)
+    return update_outcome(outcome, addons=(*outcome.addons, *changed_objects))
+
+
+def _roll_out_again(context: Context, outcome: Outcome) -> Outcome:
+    counts = collections.Counter(outcome.converge.changed if outcome.converge else {})
+    result = _roll_out_roles(context, outcome)
+    counts.update(result.changed)
+    return update_outcome(outcome, converge=msgspec.structs.replace(result, changed=dict(counts)))
+
+
 def start_encrypting(context: Context, outcome: Outcome) -> Outcome:
     """Let the API servers encrypt Secrets, now that all of them can read what the others write."""
     if context.scope.limit:
         return outcome
     pki.run(outcome.inventory, context.state, context.now)
     _publish_state(context, outcome)
-    counts = collections.Counter(outcome.converge.changed if outcome.converge else {})
-    counts.update(_roll_out_roles(context, outcome).changed)
-    return update_outcome(outcome, converge=converge.Result(changed=dict(counts)))
+    return _roll_out_again(context, outcome)
 
 
 def run_verify(context: Context, outcome: Outcome) -> Outcome:

@@ -16,6 +16,7 @@ from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.migration import record as migration_record
+from kubeforge.operations.upgrade import feature_removal
 from kubeforge.workflows import installation, preparation
 from kubeforge.workflows.context import Context as Context
 from kubeforge.workflows.context import Outcome as Outcome
@@ -59,6 +60,15 @@ def _converge_summary(outcome: Outcome) -> str:
 
 def _images_summary(outcome: Outcome) -> str:
     return f"{_pluralize(sum(len(image.images) for image in outcome.images), 'image')} sent"
+
+
+def _removal_stage(name: str, stops: str) -> Stage:
+    return Stage(
+        name,
+        lambda context, outcome: installation.remove_features(context, outcome, stops),
+        _converge_summary,
+        needed=lambda outcome: bool(feature_removal.due(outcome.inventory, stops)),
+    )
 
 
 STAGES = (
@@ -145,6 +155,7 @@ STAGES = (
         installation.apply_builtin_objects,
         lambda outcome: f"{_pluralize(len(outcome.addons), 'object')} changed",
     ),
+    _removal_stage("remove_features", "after_objects"),
     Stage(
         "os_updates",
         installation.update_packages,
@@ -159,6 +170,7 @@ STAGES = (
         lambda outcome: f"add-ons: {_pluralize(len(outcome.extensions.changes), 'object')} changed",
         needed=lambda outcome: _has_addons(outcome, first=True),
     ),
+    _removal_stage("remove_kube_proxy", "after_addons"),
     Stage(
         "encryption",
         installation.start_encrypting,

@@ -8,7 +8,7 @@ from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials, lost_volumes, removal_plan
 from kubeforge.operations.migration import kinds as migration_kinds
-from kubeforge.operations.upgrade import software, upgrade
+from kubeforge.operations.upgrade import feature_removal, software, upgrade
 from kubeforge.stages import admin_host
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import webhook_cleanup as webhooks
@@ -139,6 +139,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         outcome.inventory, current_members
     )
     inventory = checks.with_second_addresses(outcome.inventory, facts_by_name, current_members)
+    inventory = feature_removal.with_leaving_features(inventory, facts_by_name)
     outcome = update_outcome(
         outcome,
         inventory=inventory,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Literal
 
 import msgspec
 
@@ -69,6 +70,10 @@ class Feature(msgspec.Struct, frozen=True, kw_only=True):
     `units` have to be running, while `other_units` are jobs or are started on demand. `templates` are its
     files in `templates/addons`, which also name its images. `up` removes a `removable` feature from the
     machines where it does not run. The others hold data or pods, so only `down` and `remove` do.
+
+    A feature with `units` keeps running until its replacement is there, and then `stops` in waves: after the
+    built-in objects, or after the add-ons if one of them replaces it. Those that stop `with_roles` are
+    replaced by a migration or a switch of binaries, which has already proven the replacement.
     """
 
     name: str
@@ -80,4 +85,5 @@ class Feature(msgspec.Struct, frozen=True, kw_only=True):
     bindings: Callable[[model.Inventory, model.Machine], Iterable[Binding]] = lambda inventory, machine: ()
     templates: tuple[str, ...] = ()
     removable: bool = True
+    stops: Literal["after_objects", "after_addons", "with_roles"] = "after_objects"
     cleanup: Cleanup = Cleanup()

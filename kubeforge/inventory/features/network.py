@@ -217,6 +217,7 @@ SERVICES = (
         runs=lambda inventory, machine: machine.is_node and inventory.settings.kube_proxy,
         role="kube_proxy",
         units=("kube-proxy",),
+        stops="after_addons",
         traffic=_proxy_traffic,
         bindings=lambda inventory, machine: [Binding(PROXY_HEALTH_PORT, "kube-proxy.service")],
         cleanup=Cleanup(
@@ -243,6 +244,7 @@ SERVICES = (
         ),
         role="kube_network",
         units=("kube-network",),
+        stops="with_roles",
         cleanup=Cleanup(
             files=("/etc/kubernetes/kube-network.conf", "/etc/tmpfiles.d/kubeforge-network.conf"),
             paths=("/run/kube-network", "/run/kube-network-memory-guard"),

@@ -105,6 +105,7 @@ _CONTROL_PLANE = (
         runs=lambda inventory, machine: machine in inventory.load_balancer,
         role="haproxy",
         units=("haproxy",),
+        stops="with_roles",
         traffic=_haproxy_traffic,
         bindings=_haproxy_bindings,
         cleanup=Cleanup(
@@ -119,6 +120,7 @@ _CONTROL_PLANE = (
         runs=lambda inventory, machine: inventory.has_virtual_ip and machine in inventory.load_balancer,
         role="keepalived",
         units=("keepalived",),
+        stops="with_roles",
         traffic=lambda inventory: [Traffic("api.vip", MACHINES, ("112",))],
         cleanup=Cleanup(
             files=(
@@ -150,6 +152,7 @@ _CONTROL_PLANE = (
         ),
         role="kube_controller_manager",
         units=(monitoring.COMPANION,),
+        stops="with_roles",
     ),
     Feature(
         name="cluster-dns",
@@ -295,6 +298,16 @@ FEATURES = (
 
 def features_on(inventory: model.Inventory, machine: model.Machine) -> list[Feature]:
     return [feature for feature in FEATURES if feature.runs(inventory, machine)]
+
+
+STOPPED_IN_WAVES = tuple(
+    feature for feature in FEATURES if feature.removable and feature.units and feature.stops != "with_roles"
+)
+
+
+def leaving_features(machine: model.Machine) -> list[Feature]:
+    """Return the features that a machine still has, although the inventory has turned them off."""
+    return [feature for feature in STOPPED_IN_WAVES if feature.name in machine.leaving_features]
 
 
 def units_on(inventory: model.Inventory, machine: model.Machine) -> list[str]:

@@ -53,7 +53,8 @@ class Checks(msgspec.Struct, frozen=True, kw_only=True):
     `changed` has the units that change, by machine. The first wave of each kind that changes a unit is
     watched, and with `runs_canary` it has to run a pod. With `runs_probes`, test objects show whether it
     still works for users. A rollout that is not `strict` waits only briefly for services, and continues
-    without them. `command` continues an unfinished rollout.
+    without them. `command` continues an unfinished rollout. If it `is_removal`, a unit's last wave is watched
+    too, because the other machines have done its work until then.
     """
 
     inventory: model.Inventory
@@ -61,6 +62,7 @@ class Checks(msgspec.Struct, frozen=True, kw_only=True):
     runs_canary: bool = False
     runs_probes: bool = False
     strict: bool = True
+    is_removal: bool = False
     command: str = "kubeforge up"
 
 
@@ -164,12 +166,21 @@ def _ending_together(outcome: wave_outcomes.Outcome, threads: overlap.Threads) -
 
 
 def _with_new_units(waves: Sequence[Wave], checks: Checks | None) -> Iterator[tuple[Wave, set[str]]]:
-    """Yield each wave with the units that no earlier wave of its kind changes."""
+    """Yield each wave with the units that no earlier wave of its kind changes, or no later one removes."""
     changed = checks.changed if checks else {}
+    removed = changed if checks and checks.is_removal else {}
+    last_waves = {unit: wave for wave in waves for name in wave.machines for unit in removed.get(name, ())}
     tested_units: set[tuple[str, str]] = set()
     for wave in waves:
         units = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())}
-        yield wave, {unit for _, unit in units - tested_units}
+        yield (
+            wave,
+            {
+                unit
+                for kind, unit in units
+                if (kind, unit) not in tested_units or last_waves.get(unit) == wave
+            },
+        )
         tested_units |= units
 
 

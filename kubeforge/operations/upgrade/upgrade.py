@@ -117,7 +117,7 @@ def run(
     has_new_rules = True
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
-        builtin_objects.apply(installed_inventory, state, reporter.step, bootstrap_token)
+        builtin_objects.apply(installed_inventory, state, reporter.step, bootstrap_token, removes=False)
     except errors.VerifyError as error:
         has_new_rules = False
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")

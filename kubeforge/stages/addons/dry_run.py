@@ -20,6 +20,7 @@ from kubeforge.stages.addons import (
     manifest_rollout,
     objects,
     pruning,
+    release_data,
     release_guard,
     release_secrets,
     server_side_apply,
@@ -181,7 +182,7 @@ async def _plan_chart(
         rendered = {key for _, key, _ in await release_guard.locate(discovery, rendered_chart, namespace)}
         old_objects = await release_guard.locate(discovery, history[-1].manifests, namespace)
         object_changes += await _plan_deletions(
-            api, [item for item in old_objects if item[1] not in rendered]
+            api, discovery, [item for item in old_objects if item[1] not in rendered]
         )
     return [server_side_apply.Change(action=action, key=release, diff=f"@ {reason}"), *object_changes]
 
@@ -191,11 +192,15 @@ def _skipped(release: objects.Key, error: release_guard.UntrustedRelease) -> ser
 
 
 async def _plan_deletions(
-    api: rest.Client, located: Sequence[tuple[GroupVersionResource, objects.Key, Object]]
+    api: rest.Client,
+    discovery: kinds.DiscoveryCache,
+    located: Sequence[tuple[GroupVersionResource, objects.Key, Object]],
 ) -> list[server_side_apply.Change]:
-    """Return the deletions of those of a release's objects that exist and are not kept."""
+    """Return what happens to those of a release's objects that exist and do not ask to be kept."""
+    kept = await release_data.find_kept(api, discovery, {key for _, key, _ in located})
+    exceptions = {removal.key: _removal_to_change(removal) for removal in kept}
     return [
-        server_side_apply.Change(action="delete", key=key)
+        exceptions.get(key) or server_side_apply.Change(action="delete", key=key)
         for resource, key, _ in located
         if (live := await server_side_apply.get_live_object(api, resource, key))
         and not release_guard.is_kept(live)
@@ -218,8 +223,9 @@ async def _plan_removal(
             return [_skipped(key, error)]
         history = await release_secrets.list_revisions(api, record.name, namespace)
         located = await release_guard.locate(discovery, history[0].manifests if history else (), namespace)
-        result = [server_side_apply.Change(action="uninstall", key=key), *await _plan_deletions(api, located)]
-        deleted_keys = [key for _, key, _ in located]
+        deletions = await _plan_deletions(api, discovery, located)
+        result = [server_side_apply.Change(action="uninstall", key=key), *deletions]
+        deleted_keys = [change.key for change in deletions if change.action == "delete"]
     stale_keys = [key for key in record.objects if key not in retained_keys]
     return result + [
         _removal_to_change(removal)

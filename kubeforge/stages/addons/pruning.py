@@ -1,7 +1,7 @@
 """Deletes the objects that an add-on no longer has, in reverse apply order.
 
-Only objects that KubeForge applied and still owns are pruned. Namespaces and CRDs are kept while they hold
-other objects.
+Only objects that KubeForge applied and still owns are pruned. Volumes and snapshots are kept, and so are
+namespaces and CRDs while they hold other objects.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import msgspec
 
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of, name_of, namespace_of
-from control_plane.api.resources import GroupVersionResource
+from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import waiting
 from kubeforge.stages.addons import kinds, object_order, objects, server_side_apply
@@ -26,6 +26,14 @@ _AUTO_CREATED_OBJECTS = {
 }
 _TRANSIENT_KINDS = ("Event", "Lease", "Endpoints", "EndpointSlice", "PodMetrics")
 """Kinds that controllers derive from other objects."""
+_DATA_KINDS = {
+    ("", "PersistentVolume"),
+    ("", "PersistentVolumeClaim"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
+    ("groupsnapshot.storage.k8s.io", "VolumeGroupSnapshot"),
+    ("groupsnapshot.storage.k8s.io", "VolumeGroupSnapshotContent"),
+}
 _MAX_NAMES_SHOWN = 3
 
 
@@ -42,18 +50,32 @@ async def plan_removals(
     served_kinds: kinds.DiscoveryCache,
     keys: Iterable[objects.Key],
     also_deleted: Iterable[objects.Key] = (),
+    *,
+    are_labeled: bool = True,
 ) -> list[Removal]:
-    """Decide which recorded objects can be pruned. `also_deleted` lists others that are deleted with them."""
+    """Decide which recorded objects can be pruned. `also_deleted` lists others that are deleted with them.
+
+    A chart's objects are not labeled with their add-on.
+    """
     sorted_keys = sorted(keys, key=lambda key: -object_order.apply_order_rank(key.kind))
     deleted_keys = {*sorted_keys, *also_deleted}
     removals = []
+    claims_by_namespace: dict[str, dict[objects.Key, Object]] = {}
     for key in sorted_keys:
         resource = await served_kinds.resource_for_group_kind(key.group, key.kind)
         obj = await server_side_apply.get_live_object(api, resource, key) if resource else None
         if resource is None or obj is None or is_deleting(obj):
             continue
-        if objects.LABEL not in labels_of(obj):
-            removals.append(Removal(key, resource, "somebody else recreated it"))
+        if object_order.is_custom_kind(key.kind) and key.namespace not in {"", *claims_by_namespace}:
+            claims_by_namespace[key.namespace] = await _list_keys(
+                api, PERSISTENT_VOLUME_CLAIMS, key.namespace
+            )
+        why = _data_in(key, obj, claims_by_namespace.get(key.namespace, {}))
+        if are_labeled and objects.LABEL not in labels_of(obj):
+            why = "somebody else recreated it"
+        if why:
+            deleted_keys.discard(key)
+            removals.append(Removal(key, resource, why))
             continue
         contents: dict[objects.Key, Object] = {}
         if (key.group, key.kind) == objects.NAMESPACE:
@@ -71,6 +93,26 @@ async def plan_removals(
         ]
         removals.append(Removal(key, resource, _reason_to_keep(foreign_keys)))
     return removals
+
+
+def may_be_kept(key: objects.Key) -> bool:
+    """Return whether `plan_removals` can keep an object of this kind for what it holds or owns."""
+    holders = (objects.NAMESPACE, objects.CRD, *_DATA_KINDS)
+    return (key.group, key.kind) in holders or object_order.is_custom_kind(key.kind)
+
+
+def _data_in(key: objects.Key, obj: Object, claims: dict[objects.Key, Object]) -> str:
+    """Return which data deleting an object would lose. A StatefulSet owns PVCs only if it asks for that."""
+    kind = f"{key.kind}.{key.group}" if key.group else key.kind
+    command = f"kubectl delete {kind} {key.name}{f' -n {key.namespace}' if key.namespace else ''}"
+    if (key.group, key.kind) in _DATA_KINDS:
+        return f"it holds data; to delete it, run: {command}"
+    for claim_key, claim in claims.items() if object_order.is_custom_kind(key.kind) else ():
+        if any(
+            owner["uid"] == obj["metadata"]["uid"] for owner in claim["metadata"].get("ownerReferences", ())
+        ):
+            return f"it owns the PVC {claim_key.name}; to delete both, run: {command}"
+    return ""
 
 
 def _reason_to_keep(foreign_keys: list[objects.Key]) -> str:
@@ -139,7 +181,8 @@ async def _list_keys(
 
 def _is_disposable(key: objects.Key, obj: Object) -> bool:
     is_automatic = not key.group and (key.kind, key.name) in _AUTO_CREATED_OBJECTS
-    return is_automatic or is_deleting(obj) or _is_left_by_helm(obj)
+    is_left_over = _is_left_by_helm(obj) and (key.group, key.kind) not in _DATA_KINDS
+    return is_automatic or is_deleting(obj) or is_left_over
 
 
 def _is_left_by_helm(obj: Object) -> bool:

@@ -135,11 +135,24 @@ async def mark_failed(api: rest.Client, release: Release) -> None:
         info = {}
     failure = {"status": "failed", "description": "interrupted"}
     content["info"] = msgspec.Raw(msgspec.json.encode({**info, **failure}))
+    await _write(api, release, content, "failed")
+
+
+async def replace_manifests(api: rest.Client, release: Release, manifests: Sequence[Object]) -> None:
+    """Change which objects a revision lists."""
+    content = msgspec.json.decode(_unpack(release.secret), type=dict[str, msgspec.Raw])
+    # The items of a list are already among the objects.
+    documents = (msgspec.json.encode(obj).decode() for obj in manifests if "items" not in obj)
+    content["manifest"] = msgspec.Raw(msgspec.json.encode("".join(f"---\n{text}\n" for text in documents)))
+    await _write(api, release, content, release.status)
+
+
+async def _write(api: rest.Client, release: Release, content: dict[str, msgspec.Raw], status: str) -> None:
     packed_release = base64.b64encode(gzip.compress(msgspec.json.encode(content)))
     metadata = release.secret["metadata"]
     secret = {
         **release.secret,
-        "metadata": {**metadata, "labels": {**metadata["labels"], "status": "failed"}},
+        "metadata": {**metadata, "labels": {**metadata["labels"], "status": status}},
         "data": {"release": base64.b64encode(packed_release).decode()},
     }
     await api.update(SECRETS, secret)

@@ -27,6 +27,7 @@ from kubeforge.stages.addons import (
     manifest_rollout,
     objects,
     pruning,
+    release_data,
     release_guard,
     release_lock,
     release_secrets,
@@ -245,8 +246,30 @@ class _AddonReconciler:
             revision = await dry_run.check_upgrade(
                 self._api, self._discovery_cache, self._helm, addon, record
             )
+            await self._keep_data(addon.name, namespace, addon)
             report(f"helm {'upgrade' if revisions else 'install'}: {reason}")
             return await self._install_release(addon, record, revision, report)
+
+    async def _keep_data(self, name: str, namespace: str, addon: sources.Addon | None = None) -> None:
+        """Keep what holds data from an upgrade to `addon`, or without one from an uninstall."""
+        revisions = await release_secrets.list_revisions(self._api, name, namespace)
+        keys = await release_data.object_keys(self._discovery_cache, revisions, namespace)
+        is_certain = True
+        if addon and any(map(pruning.may_be_kept, keys)):
+            try:
+                manifests = await self._helm.render_chart(addon, namespace, new=False)
+            except helm_commands.HelmError:
+                is_certain = False  # If the upgrade works anyway, it adopts what the chart still has.
+            else:
+                located = await release_guard.locate(self._discovery_cache, manifests, namespace)
+                keys -= {key for _, key, _ in located}
+        kept = await release_data.protect(self._api, self._discovery_cache, revisions, namespace, keys)
+        self._warn_about_kept(name, kept if is_certain else ())
+
+    def _warn_about_kept(self, name: str, removals: Sequence[pruning.Removal]) -> None:
+        self._warnings += [
+            f"add-on {name}: {removal.key} is kept: {removal.why}" for removal in removals if removal.why
+        ]
 
     def _lock_release(self, name: str, namespace: str) -> contextlib.AbstractAsyncContextManager[None]:
         return release_lock.locked(
@@ -335,6 +358,7 @@ class _AddonReconciler:
                 try:
                     async with self._lock_release(record.name, namespace):
                         await release_guard.check(self._api, self._discovery_cache, record, uninstalls=True)
+                        await self._keep_data(record.name, namespace)
                         await self._helm.uninstall(record.name, namespace, _UNINSTALL_SECONDS)
                 except (helm_commands.HelmError, FileNotFoundError) as error:
                     raise errors.VerifyError(
@@ -355,6 +379,4 @@ class _AddonReconciler:
         self._changes += await pruning.remove(
             self._api, removals, lambda text: self._report_progress(name, text)
         )
-        self._warnings += [
-            f"add-on {name}: {removal.key} is kept: {removal.why}" for removal in removals if removal.why
-        ]
+        self._warn_about_kept(name, removals)

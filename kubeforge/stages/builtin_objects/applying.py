@@ -12,11 +12,10 @@ from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 from kubeforge import waiting
-from kubeforge.stages.builtin_objects import field_ownership, manifests
+from kubeforge.stages.builtin_objects import field_ownership, manifests, ownership
 from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER
 
-BUILTIN_MANAGER = "kubeforge-builtin"
-"""The field manager of all built-in objects. Add-ons have another, so neither removes the other's fields."""
+BUILTIN_MANAGER = ownership.BUILTIN_MANAGER
 CONFLICT_ATTEMPTS = 8
 _CRD_SERVED_SECONDS = 20.0
 _POLL_SECONDS = 0.1

@@ -20,11 +20,11 @@ from control_plane.api.meta import Object
 from kubeforge.config import dns, node_storage, software
 from kubeforge.inventory import hybrid, model, upstream
 from kubeforge.inventory.features import table as features
-from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
+from kubeforge.stages.builtin_objects import csi, ownership, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
 from kubeforge.stages.pki import apiserver_sans, bootstrap_tokens
 
-MANAGED_BY_LABEL = ("app.kubernetes.io/managed-by", "kubeforge")
+MANAGED_BY_LABEL = ownership.MANAGED_BY_LABEL
 MANAGED_BY = dict([MANAGED_BY_LABEL])
 """The label on every object that KubeForge manages."""
 ADDON_LABEL = "kubeforge.io/addon"
@@ -97,7 +97,7 @@ def disabled_addon_objects(directory: Path, values: Mapping[str, Any]) -> list[O
 
 def is_managed_by_kubeforge(actual: Object) -> bool:
     """Return whether KubeForge created an object, as opposed to a user who chose the same name."""
-    return MANAGED_BY.items() <= (actual["metadata"].get("labels") or {}).items()
+    return ownership.is_ours(actual)
 
 
 def template_values(

@@ -1,8 +1,4 @@
-"""Finds the built-in objects that the cluster has and the inventory no longer needs.
-
-Each object is its own record: it has the owner label, and the built-in field manager set that label. The
-label alone proves nothing, because controllers and users copy labels.
-"""
+"""Finds the built-in objects that the cluster has and the inventory no longer needs."""
 
 from __future__ import annotations
 
@@ -11,7 +7,7 @@ from collections.abc import Iterable
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, is_deleting
 from control_plane.client import rest
-from kubeforge.stages.builtin_objects import applying, field_ownership, manifests
+from kubeforge.stages.builtin_objects import manifests, ownership
 
 KINDS = (
     ("apiregistration.k8s.io/v1", "APIService"),
@@ -62,14 +58,11 @@ async def unwanted_objects(api: rest.Client, desired: Iterable[Object]) -> list[
             found += [
                 {**item, "apiVersion": api_version, "kind": kind} for item in items if not is_deleting(item)
             ]
-    return [obj for obj in found if _is_recorded(obj) and manifests.display_name(obj) not in desired_names]
+    return [
+        obj for obj in found if ownership.is_builtin(obj) and manifests.display_name(obj) not in desired_names
+    ]
 
 
 def deletion_rank(obj: Object) -> tuple[bool, bool]:
     """Order deletions. Endpoints would go with their Service, and policies restrict others' permissions."""
     return obj["kind"].startswith("ValidatingAdmissionPolicy"), obj["kind"] != "Endpoints"
-
-
-def _is_recorded(obj: Object) -> bool:
-    fields = field_ownership.applied_fields(obj, applying.BUILTIN_MANAGER)
-    return f"f:{manifests.MANAGED_BY_LABEL[0]}" in fields.get("f:metadata", {}).get("f:labels", {})

@@ -23,9 +23,11 @@ from kubeforge.api_session import FIELD_MANAGER, wait_for_api_ready
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
+from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import (
     applying,
     creation_block,
+    dns_handover,
     manifests,
     metal_services,
     node_labeling,
@@ -83,14 +85,23 @@ def apply_when_api_ready(
 
 
 def apply(
-    inventory: model.Inventory, state: states.ClusterState, progress: Progress, bootstrap_token: str = ""
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    progress: Progress,
+    bootstrap_token: str = "",
+    *,
+    removes: bool = True,
 ) -> tuple[Change, ...]:
     """Apply the objects and label all nodes, keeping what machines on an older release need.
+
+    Without `removes`, the objects of disabled features stay, because the machines do not have their
+    replacements yet.
 
     Raises: errors.VerifyError.
     """
     return api_session.run(
-        state, lambda api: _apply_and_label_nodes(api, inventory, state, progress, bootstrap_token)
+        state,
+        lambda api: _apply_and_label_nodes(api, inventory, state, progress, bootstrap_token, removes=removes),
     )
 
 
@@ -121,10 +132,16 @@ async def _run_stage(
 
 
 async def _apply_and_label_nodes(
-    api: rest.Client, inventory: model.Inventory, state: states.ClusterState, progress: Progress, token: str
+    api: rest.Client,
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    progress: Progress,
+    token: str,
+    *,
+    removes: bool,
 ) -> tuple[Change, ...]:
     await wait_for_api_ready(api, API_DEADLINE)
-    changes = await _apply_objects(api, inventory, state, token, dry_run=False)
+    changes = await _apply_objects(api, inventory, state, token, dry_run=False, removes=removes)
     return (*changes, *await _label_nodes(api, inventory, progress))
 
 
@@ -170,8 +187,12 @@ async def _apply_objects(
 ) -> list[Change]:
     """Apply the objects. `removes` deletes those of disabled features, and `prunes` all other unwanted ones.
 
-    Machines on an older release may still need objects that this release does not have.
+    Machines on an older release may still need objects that this release does not have, and so do the
+    services of disabled features until they have stopped.
     """
+    leaving = (feature for machine in inventory.machines for feature in features.leaving_features(machine))
+    if any(feature.stops == "after_objects" for feature in leaving):
+        removes = prunes = False
     joining_nodes = {path.parent.name for path in state.machines_dir.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")}
     expiration = datetime.datetime.now(datetime.UTC) + TOKEN_TTL
     ca = (state.pki_dir / "ca.crt").read_bytes()
@@ -205,7 +226,14 @@ async def _apply_objects(
         ) or await _is_adopted_kubeadm_config(api, obj):
             continue
         await _keep_joining_nodes(api, obj)
+        drops_dns_pods = dns_handover.is_without_pods(obj) and not dry_run
+        if drops_dns_pods and not removes and await dns_handover.has_ready_pods(api):
+            continue
+        if drops_dns_pods:
+            await dns_handover.wait_for_standby(api)
         change = await apply_object(api, obj, dry_run=dry_run, manager=applying.BUILTIN_MANAGER)
+        if drops_dns_pods and removes:
+            await dns_handover.release_pods(api)
         if change is not None:
             changes.append(change)
     if not dry_run:
@@ -354,14 +382,6 @@ async def apply_object(
 
 def _immutable_changes(obj: Object, actual_obj: Object) -> Object:
     """Return the differences that require the object to be recreated."""
-    if (
-        obj["kind"] == "Service"
-        and "selector" in actual_obj["spec"]
-        and "selector" not in obj["spec"]
-        and _addon_name(obj) == "cluster-dns"
-    ):
-        # A Service that only lost its selector would keep the EndpointSlices of its former pods.
-        return {"spec": {"selector": None}}
     if obj["kind"] != "StorageClass":
         return {}
     return {

@@ -57,7 +57,7 @@ def is_firewall_managed(inventory: model.Inventory, state: states.ClusterState) 
 
 def machine_firewall_rules(inventory: model.Inventory, machine: model.Machine) -> Iterator[Rule]:
     """Yield the rules for the traffic of a machine's features."""
-    for feature in features.features_on(inventory, machine):
+    for feature in (*features.features_on(inventory, machine), *features.leaving_features(machine)):
         for traffic in feature.traffic(inventory):
             for protocol, _, ports in (text.partition(" ") for text in traffic.protocols):
                 yield Rule(

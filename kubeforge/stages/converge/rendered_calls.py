@@ -95,6 +95,12 @@ class RenderedCalls:
         """Make a machine's changes, and wait for the services that restart."""
         self._run(name, [_BEGIN, *self._changes[name], _FINISH], self._rollout)
 
+    def stop(self, name: str, units: Sequence[str], commands: Sequence[Sequence[str]]) -> None:
+        """Stop units and run their cleanup commands. A revert starts the units again."""
+        params = {"operation": "stop", "units": units, "commands": commands}
+        call = Call(task=f"Stop {', '.join(units)}", programs=("rollout",), params=params)
+        self._run(name, [_BEGIN, call], self._rollout)
+
     def commit(self, name: str) -> None:
         """Keep a machine's changes. Until then, the next run reverts them."""
         self._run(name, [_COMMIT], self._rollout)

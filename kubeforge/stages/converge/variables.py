@@ -346,6 +346,8 @@ def host_variables(
         **http_proxy.proxy_variables(inventory, machine),
         **api_listeners.migration_variables(inventory, machine),
     }
+    if machine.leaving_features:
+        result["kubeforge_leaving_features"] = list(machine.leaving_features)
     if machine.is_admin_host:
         result["ansible_pipelining"] = True  # The inventory must not turn it off; see `render_ansible_cfg`.
     else:

@@ -8,6 +8,7 @@ import msgspec
 
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import members, model
+from kubeforge.inventory.features import table as features
 from kubeforge.stages.preflight import (
     cidr_overlaps,
     facts,
@@ -74,7 +75,20 @@ def problems(
                     else _new_machine_problems(inventory, machine, machine_facts)
                 )
                 lines += [f"{machine.name}: {text}" for text in extra_problems]
+                lines += _taken_unit_names(inventory, machine, machine_facts)
     return lines + _errors_and_warnings(inventory, facts_by_name, fingerprint, is_adopted)[0]
+
+
+def _taken_unit_names(
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
+) -> list[str]:
+    return [
+        f"{machine.name}: /etc/systemd/system/{unit}.service was not written by KubeForge, which needs that "
+        f"name for the feature {feature.name}; rename that unit, or turn the feature off"
+        for feature in features.STOPPED_IN_WAVES
+        for unit in feature.units
+        if unit in machine_facts.other_units and feature.runs(inventory, machine)
+    ]
 
 
 def warnings(

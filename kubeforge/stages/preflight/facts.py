@@ -57,6 +57,8 @@ echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserv
   $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u
   $as sed -nE -e 's/^clusterDomain: /cluster-domain=/p' -e '/^clusterDNS:$/{n;s/^ *- /cluster-dns=/p}' \
     /var/lib/kubelet/config.yaml 2>/dev/null)
+echo own_units=$(find $units -maxdepth 1 -type f -exec grep -l 'Written by KubeForge' {} + 2>/dev/null)
+echo other_units=$(find $units -maxdepth 1 -type f -exec grep -L 'Written by KubeForge' {} + 2>/dev/null)
 # Files of other Kubernetes installations.
 while read -r name path; do
   $as test -e "$path" && echo "foreign=$name $path"
@@ -127,6 +129,7 @@ $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
 done
 """
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
+_UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)
 
 
 def program_checks(paths: Iterable[str]) -> str:
@@ -166,6 +169,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `pod_ranges` are those in which the built-in network gives new pods their addresses.
     - `beside` maps each address to the other IP family's address on the same interface.
     - `versions` has the minor versions of etcd and containerd, if installed.
+    - `own_units` are the services in /etc/systemd/system that KubeForge wrote, and `other_units` the rest.
     - `missing_programs` are the paths that `program_checks` did not find.
     - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
     """
@@ -213,6 +217,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     lacks_overlayfs: bool = False
     sudo_requires_tty: bool = False
     has_sudo_rs: bool = False
+    own_units: frozenset[str] = frozenset()
+    other_units: frozenset[str] = frozenset()
 
     @property
     def has_etcd_data(self) -> bool:
@@ -301,6 +307,8 @@ def parse(text: str) -> Facts:
         lacks_overlayfs=values.get("overlayfs") == "no",
         sudo_requires_tty=values.get("sudo_requires_tty") == "yes",
         has_sudo_rs=values.get("sudo_rs") == "yes",
+        own_units=frozenset(_UNIT_PATH.findall(values.get("own_units", ""))),
+        other_units=frozenset(_UNIT_PATH.findall(values.get("other_units", ""))),
         nftables_error=values.get("nftables_error", ""),
         has_sqlite_data=values.get("sqlite") == "yes",
         versions=end_of_life.parse(text.splitlines()),

@@ -6,17 +6,26 @@ import asyncio
 import itertools
 import re
 import shutil
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import yaml
 
-from kubeforge import resources
+from kubeforge import errors, resources
 from kubeforge.inventory import load, model
 from kubeforge.operations.membership import credentials
-from kubeforge.stages.builtin_objects import admin_client, creation_block, manifests, pruning, stage
+from kubeforge.stages.builtin_objects import (
+    admin_client,
+    creation_block,
+    dns_handover,
+    manifests,
+    pruning,
+    stage,
+)
 from kubeforge.stages.pki import bootstrap_tokens
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
@@ -193,6 +202,63 @@ def test_only_recorded_objects_are_pruned(cluster: Cluster) -> None:
     asyncio.run(create())
     assert cluster.admin.post(_MAPS, {"metadata": {"name": "copy", **metadata}}).status == 201
     assert list(cluster.converge({})) == ["delete ConfigMap kube-system/retired"]
+
+
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+def test_copy_of_a_runtime_class_outlives_the_original(cluster: Cluster, is_from_earlier_release) -> None:
+    cluster.converge({})
+    (cluster.install_as_earlier_release if is_from_earlier_release else cluster.converge)(_FULL)
+    original = cluster.get(_RUNTIME)
+    metadata = {"name": "mine", "labels": original["metadata"]["labels"]}
+    classes = _RUNTIME.removesuffix("/kata")
+    assert (
+        cluster.admin.post(f"{classes}?fieldManager=kubectl", original | {"metadata": metadata}).status == 201
+    )
+    cluster.converge({})
+    assert [item["metadata"]["name"] for item in cluster.get(classes)["items"]] == ["mine"]
+    cluster.admin.request("DELETE", f"{classes}/mine")
+
+
+def test_objects_of_a_feature_stay_until_its_service_has_stopped(cluster: Cluster) -> None:
+    api_service = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io"
+    cluster.converge({"metrics_server": True})
+    inventory, state = cluster.admin_host({})
+    first, *others = inventory.machines
+    machines = (msgspec.structs.replace(first, leaving_features=("metrics-server",)), *others)
+    stage.run(msgspec.structs.replace(inventory, machines=machines), state, "", lambda *_: None)
+    stage.apply(inventory, state, lambda *_: None, removes=False)  # as before the waves of an upgrade
+    assert cluster.get(api_service)
+    cluster.converge({})
+    assert cluster.admin.get(api_service).status == 404
+
+
+def test_coredns_serves_until_cluster_dns_has_taken_over(cluster: Cluster, monkeypatch) -> None:
+    service = "/api/v1/namespaces/kube-system/services/kube-dns"
+    slices = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices"
+
+    def publish(name: str, manager: str) -> None:
+        labels = {"kubernetes.io/service-name": "kube-dns", "endpointslice.kubernetes.io/managed-by": manager}
+        endpoints = [{"addresses": ["192.0.2.11"], "conditions": {"ready": True}}]
+        body = {"metadata": {"name": name, "labels": labels}, "addressType": "IPv4", "endpoints": endpoints}
+        assert cluster.admin.post(slices, body).status == 201
+
+    cluster.converge({})
+    uid = cluster.get(service)["metadata"]["uid"]
+    publish("pods", "endpointslice-controller.k8s.io")
+    own_dns = {"dns": {"provider": "kubeforge"}}
+    stage.apply_when_api_ready(*cluster.admin_host(own_dns), "", threading.Event())
+    assert cluster.get(service)["spec"]["selector"]
+    monkeypatch.setattr(dns_handover, "SECONDS", 0)
+    with pytest.raises(errors.VerifyError, match="cluster-dns"):
+        stage.run(*cluster.admin_host(own_dns), "", lambda *_: None)
+    assert cluster.get(_COREDNS) and cluster.get(service)["spec"]["selector"]
+    publish("kube-dns-cp1", "cluster-dns.kubeforge.io")
+    cluster.converge(own_dns)
+    assert cluster.admin.get(_COREDNS).status == 404
+    assert cluster.get(service)["metadata"]["uid"] == uid
+    assert [item["metadata"]["name"] for item in cluster.get(slices)["items"] if "kube-dns" in str(item)] == [
+        "kube-dns-cp1"
+    ]
 
 
 @pytest.mark.parametrize("is_from_earlier_release", [False, True])

@@ -16,6 +16,19 @@ from kubeforge.stages.builtin_objects import admin_client, stage
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _BASE = {"node_storage": {"enabled": False}, "metrics_server": False}
+_CLUSTER_DNS = """
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata:
+  name: kube-dns-cp1
+  namespace: kube-system
+  labels:
+    kubernetes.io/service-name: kube-dns
+    endpointslice.kubernetes.io/managed-by: cluster-dns.kubeforge.io
+addressType: IPv4
+endpoints: [{addresses: [192.0.2.11], conditions: {ready: true}}]
+"""
+"""What cluster-dns publishes, which does not run in a development cluster."""
 
 
 @pytest.fixture(scope="module")
@@ -35,6 +48,7 @@ def site(
     directory.run(
         "kubectl", "delete", "-n", "kube-system", "--ignore-not-found", "svc/kube-dns", "deploy/coredns"
     )
+    directory.run("kubectl", "apply", "-f", str(tmp_path / directory.write("slice.yaml", _CLUSTER_DNS)))
     return directory
 
 

@@ -214,7 +214,8 @@ def test_pipeline_stages_are_in_dependency_order() -> None:
     names = [stage.name for stage in pipeline.STAGES]
     first = ["prepare", "provision", "preflight", "webhooks", "remove_machines", "pki"]
     middle = ["bundle", "preload_images", "etcd", "upgrade", "converge", "images", "builtin_objects"]
-    last = ["os_updates", "cni_addons", "encryption", "verify", "remove_replaced", "user_addons"]
+    middle += ["remove_features", "os_updates", "cni_addons", "remove_kube_proxy"]
+    last = ["encryption", "verify", "remove_replaced", "user_addons"]
     assert names == [*first, *middle, *last]
     assert [stage.name for stage in pipeline.stages_up_to("pki")] == first
 
@@ -222,7 +223,8 @@ def test_pipeline_stages_are_in_dependency_order() -> None:
 def test_legacy_stage_names_resolve_to_same_pipeline_stages() -> None:
     released = ["read", "provision", "preflight", "webhooks", "leave", "pki", "bundle", "etcd", "upgrade"]
     released += ["converge", "images", "addons", "packages", "network", "verify", "retire", "extensions"]
-    stages = [stage for stage in pipeline.STAGES if stage.name not in ("preload_images", "encryption")]
+    newer = ("preload_images", "remove_features", "remove_kube_proxy", "encryption")
+    stages = [stage for stage in pipeline.STAGES if stage.name not in newer]
     assert [pipeline.stages_up_to(name)[-1] for name in released] == stages
     assert pipeline.stages_up_to("addons")[-1].run is installation.apply_builtin_objects
     assert pipeline.ALIASES.keys().isdisjoint(stage.name for stage in pipeline.STAGES)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import suppress
 from typing import Any
 
@@ -27,6 +28,23 @@ def revert(rollout: dict[str, Any] | None) -> bool:
     return bool(paths or units)
 
 
+def stop(units: list[str], commands: list[list[str]]) -> bool:
+    """Stop the units of features that are to be removed, so that a revert starts them again.
+
+    `commands` remove what would keep doing their work, such as kube-proxy's rules.
+    """
+    running = [name for name in units if systemd.show(name).get("ActiveState") in systemd.RUNNING]
+    for name in running:
+        undo.record_unit(name, "stop")
+        if error := systemd.systemctl("stop", name, timeout=180):
+            raise Failure(error)
+    for words in commands:
+        result = subprocess.run(words, capture_output=True, text=True, check=False, timeout=300)
+        if result.returncode:
+            raise Failure(f"{' '.join(words)} failed: {(result.stderr or result.stdout).strip()[-400:]}")
+    return bool(running)
+
+
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Do the operation; check mode does nothing."""
     if check:
@@ -38,6 +56,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             reloaded_units = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
             health.wait_until_healthy([*log["units"], *reloaded_units], params["rollout"], health.STABLE)
             return {"changed": False}
+        if params["operation"] == "stop":
+            return {"changed": stop(params["units"], params["commands"])}
         if params["operation"] == "commit":
             # The copies stay until the next run, because a failure that shows late is still reverted.
             undo.write(log | {"healthy": True})
