@@ -47,11 +47,14 @@ class Result:
     #: Why the suite did not run.
     skipped: str = ""
     output: str = ""
+    #: The share of the machine's CPU time that was used meanwhile. Near 1, only less work makes it faster.
+    busy: float | None = None
 
     def __str__(self) -> str:
         if self.skipped:
             return f"NOT RUN: {self.skipped}"
-        return f"{'FAILED after' if self.failed else 'passed in'} {self.seconds:.0f} s"
+        load = "" if self.busy is None else f", CPUs {self.busy:.0%} busy"
+        return f"{'FAILED after' if self.failed else 'passed in'} {self.seconds:.0f} s{load}"
 
     def failure_lines(self) -> list[str]:
         lines = self.output.splitlines()
@@ -73,6 +76,12 @@ def select(suites: Mapping[str, Suite], names: Sequence[str]) -> list[Suite]:
     return selected
 
 
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the machine's idle and total CPU time, which includes the containers of test clusters."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[3] + ticks[4], sum(ticks)
+
+
 def run_suite(suite: Suite, reports: Path, *, in_background: bool = False) -> Result:
     """Builds what the suite needs and runs it. In the background, its output is only collected."""
     if suite.root and os.geteuid() != 0:
@@ -81,7 +90,7 @@ def run_suite(suite: Suite, reports: Path, *, in_background: bool = False) -> Re
     print(f"== make {suite.name}{' (in the background)' * in_background}", flush=True)
     build = f"make --silent --no-print-directory {' '.join(suite.needs)}" if suite.needs else ""
     command = ["bash", "-ec", "\n".join([_PYTEST, build, suite.run])]
-    started, chunks = time.monotonic(), []
+    started, ticks_before, chunks = time.monotonic(), cpu_ticks(), []
     with (
         # A file instead of a pipe, which a process that a test leaves behind would keep open.
         (reports / f"{suite.name}.log").open("wb") as log,
@@ -108,7 +117,9 @@ def run_suite(suite: Suite, reports: Path, *, in_background: bool = False) -> Re
                     sys.stdout.buffer.write(chunk)
                     sys.stdout.buffer.flush()
     output = b"".join(chunks).decode(errors="replace")
-    return Result(suite, time.monotonic() - started, failed=process.returncode != 0, output=output)
+    idle, total = (now - before for now, before in zip(cpu_ticks(), ticks_before, strict=True))
+    busy = None if in_background else 1 - idle / max(total, 1)
+    return Result(suite, time.monotonic() - started, failed=process.returncode != 0, output=output, busy=busy)
 
 
 def run_suites(suites: Sequence[Suite], reports: Path, *, keep_going: bool) -> list[Result]:

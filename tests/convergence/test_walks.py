@@ -24,7 +24,7 @@ def fresh_state(directory, files, row, problems):
         return walk.settled_snapshot()
 
 
-@pytest.mark.parametrize("installs", [pytest.param(1, marks=pytest.mark.tier2), 2])
+@pytest.mark.parametrize("installs", [1, 2])
 def test_turning_most_features_on_and_off_gives_the_same_cluster_as_a_fresh_install(
     tmp_path, files, installs
 ):

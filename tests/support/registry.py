@@ -33,6 +33,7 @@ class Registry:
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+            disable_nagle_algorithm = True
 
             def do_GET(self) -> None:
                 registry._handle_request(self)
@@ -48,7 +49,7 @@ class Registry:
             context.load_cert_chain(*certificate)
             self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
         self.host = f"{address}:{self._server.server_address[1]}"
-        self._thread = threading.Thread(target=self._server.serve_forever, name="registry")
+        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,), name="registry")
         self._thread.start()
 
     def add(self, repository: str, tag: str, archive: Path) -> None:

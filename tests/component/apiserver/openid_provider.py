@@ -39,6 +39,7 @@ def main() -> None:
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def do_GET(self) -> None:
             response = response_for_path(self.path, json.loads(Path(state_file).read_text()))

@@ -462,6 +462,7 @@ def _write_self_signed_certificate(directory: Path) -> Path:
 def _make_handler_class(world: SimulatedAzure) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def _serve(self) -> None:
             data = self.rfile.read(int(self.headers.get("Content-Length") or 0))

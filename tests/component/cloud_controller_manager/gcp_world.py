@@ -348,6 +348,7 @@ def _matches_filter(value: dict[str, Any], text: str) -> bool:
 def _make_handler_class(world: SimulatedGcp) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def _serve(self) -> None:
             data = self.rfile.read(int(self.headers.get("Content-Length") or 0))

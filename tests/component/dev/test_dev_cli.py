@@ -123,7 +123,7 @@ def webhook(tmp_path: Path) -> tuple[int, bytes]:
     context.load_cert_chain(pair.certificate, pair.key)
     server = http.server.HTTPServer(("127.0.0.1", 0), _Webhook)
     server.socket = context.wrap_socket(server.socket, server_side=True)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     return server.server_port, ca.certificate_pem
 
 

@@ -37,7 +37,7 @@ def polling_node(node: Node) -> Iterator[Node]:
     """A kubelet that polls ``ManifestHandler`` every second."""
     before = dict(node.config)
     with HTTPServer(("127.0.0.1", 0), ManifestHandler) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.02,))
         thread.start()
         node.stop()
         node.config |= {

@@ -118,7 +118,7 @@ def webhook_address(bench: Bench) -> Iterator[str]:
     )
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), SlowWebhook) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield f"127.0.0.1:{server.server_port}"
         server.shutdown()
 

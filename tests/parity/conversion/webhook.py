@@ -80,7 +80,7 @@ def running_webhook(pki: Pki) -> Iterator[Webhook]:
         server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
         webhook.url = f"https://127.0.0.1:{server.server_address[1]}"
         webhook.ca_bundle = base64.b64encode(pki.ca_file.read_bytes()).decode()
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.02,))
         thread.start()
         try:
             yield webhook

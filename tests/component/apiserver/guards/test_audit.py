@@ -205,7 +205,7 @@ def test_audit_webhook_gets_batches_and_loses_nothing_at_shutdown(launch: Launch
     batches: list[dict[str, Any]] = []
     handler = type("Handler", (_Collector,), {"batches": batches})
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as collector:
-        thread = threading.Thread(target=collector.serve_forever)
+        thread = threading.Thread(target=collector.serve_forever, args=(0.02,))
         thread.start()
         try:
             policy, config = tmp_path / "policy.yaml", tmp_path / "webhook.conf"
