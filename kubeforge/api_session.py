@@ -16,11 +16,12 @@ Every attempt goes through `Client.send`, where tests can intercept it.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import re
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from http import HTTPStatus
 from typing import Any, TypeVar
 
@@ -69,6 +70,11 @@ class ApiError(errors.VerifyError):
         super().__init__(message, hint=hint)
         self.reason = reason
         self.status = status
+
+    @property
+    def summary(self) -> str:
+        """The failure in few words, for a report about something else."""
+        return self.status.message if self.status else f"the API is unavailable: {self.reason}"
 
 
 class Client(rest.Client):
@@ -130,7 +136,7 @@ class Client(rest.Client):
 def connect(
     target: states.ClusterState | config.ClientConfig, patience: Patience = Patience.NORMAL
 ) -> Client:
-    """Return a client for `async with`, for code that is already in an event loop.
+    """Return a client for `async with`, whose errors the caller handles.
 
     A cluster's state gives a client of group system:masters.
 
@@ -142,6 +148,23 @@ def connect(
         return Client(config.load_kubeconfig(str(target.super_admin_kubeconfig)), patience)
     except config.ConfigError as error:
         raise errors.StateError(str(error), hint="run: kubeforge up") from error
+
+
+@contextlib.asynccontextmanager
+async def session(
+    target: states.ClusterState | config.ClientConfig,
+    *,
+    doing: str = "",
+    hint: str = _HINT,
+    patience: Patience = Patience.NORMAL,
+) -> AsyncIterator[Client]:
+    """Like `run`, for code that is already in an event loop."""
+    client = connect(target, patience)
+    try:
+        async with client:
+            yield client
+    except (*FAILURES, TimeoutError) as error:
+        raise _explain(client, error, doing, hint) from error
 
 
 def run(
@@ -162,8 +185,11 @@ def run(
     Raises: ApiError, errors.StateError.
     """
 
-    async def session() -> _Result:
-        async with api, asyncio.timeout(timeout):
+    async def run_in_session() -> _Result:
+        async with (
+            session(target, doing=doing, hint=hint, patience=patience) as api,
+            asyncio.timeout(timeout),
+        ):
             restarts: waiting.ProgressTimeout | None = None
             while True:
                 try:
@@ -171,16 +197,15 @@ def run(
                 except FAILURES as error:
                     if not repeatable or not _uncertain_request(api, error):
                         raise
-                    restarts = restarts or waiting.ProgressTimeout(
-                        RETRY_SECONDS[patience], _FIRST_PAUSE_SECONDS
-                    )
+                    restarts = restarts or waiting.ProgressTimeout(RETRY_SECONDS[patience])
                     await restarts.sleep(failure_reason(error), error=error)
 
-    api = connect(target, patience)
-    try:
-        return asyncio.run(session())
-    except (*FAILURES, TimeoutError) as error:
-        raise _explain(api, error, doing, hint) from error
+    return run_coroutine(run_in_session())
+
+
+def run_coroutine(work: Coroutine[Any, Any, _Result]) -> _Result:
+    """Run work that opens its own `session`, or calls Helm."""
+    return asyncio.run(work)
 
 
 def wait_for(

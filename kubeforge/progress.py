@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Protocol, TextIO
 
-from kubeforge import terminal
+from kubeforge import terminal, waiting
 
 CHANGED_PREFIX = "changed: "
 """The start of a step that reports a change on a machine."""
@@ -63,7 +62,7 @@ class PlainReporter:
     """
 
     def __init__(
-        self, stream: TextIO, clock: Callable[[], float] = time.monotonic, *, verbose: bool = True
+        self, stream: TextIO, clock: Callable[[], float] = waiting.now, *, verbose: bool = True
     ) -> None:
         self._verbose = verbose
         self._last_printed_at = 0.0

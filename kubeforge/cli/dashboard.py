@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.cli import common, output, signals
 from kubeforge.inventory import model
 from kubeforge.state import local as states
@@ -41,7 +41,9 @@ def dashboard(
     common.require_state(cluster_inventory, state)
     with signals.interrupt_on_signals():
         try:
-            asyncio.run(_serve_dashboard(cluster_inventory, state, port, browser=browser and _has_display()))
+            api_session.run_coroutine(
+                _serve_dashboard(cluster_inventory, state, port, browser=browser and _has_display())
+            )
         except KeyboardInterrupt:
             return
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import functools
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
@@ -13,10 +11,8 @@ from typing import Annotated
 import typer
 from rich import table
 
-from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS
-from control_plane.client import rest
-from kubeforge import errors, progress
+from kubeforge import api_session, errors, progress, waiting
 from kubeforge.cli import common, help, inventories, machine_lookup, output
 from kubeforge.inventory import load, model
 from kubeforge.operations.images import (
@@ -30,7 +26,6 @@ from kubeforge.operations.images import (
     save,
 )
 from kubeforge.paths import expand_home
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.workflows import required_images
@@ -261,30 +256,26 @@ def _qualified_names(names: list[str]) -> tuple[str, ...]:
 
 
 def _images_in_use(state: states.ClusterState) -> tuple[str, ...]:
-    async def list_pod_images() -> tuple[str, ...]:
-        async with admin_client.client(state) as api:
-            return save.pod_images((await api.list(PODS)).items)
-
-    try:
-        return asyncio.run(list_pod_images())
-    except (rest.Unavailable, api_errors.StatusError) as error:
-        raise errors.VerifyError(
-            f"cannot ask the API server which images pods use: {admin_client.failure_reason(error)}",
-            hint="name the images, or see: kubeforge status",
-        ) from error
+    pods = api_session.run(
+        state,
+        lambda api: api.list(PODS),
+        doing="cannot ask the API server which images pods use",
+        hint="name the images, or see: kubeforge status",
+    )
+    return save.pod_images(pods.items)
 
 
 @contextlib.contextmanager
 def _progress_stage(description: str, plain: bool) -> Iterator[progress.Reporter]:
-    view, start_time = common.create_reporter(plain=plain), time.monotonic()
+    view, start_time = common.create_reporter(plain=plain), waiting.now()
     view.stage_started(description)
     try:
         yield view
     except BaseException:
-        view.stage_failed(description, time.monotonic() - start_time)
+        view.stage_failed(description, waiting.now() - start_time)
         raise
     else:
-        view.stage_ended(description, time.monotonic() - start_time, "")
+        view.stage_ended(description, waiting.now() - start_time, "")
     finally:
         view.close()
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
 from typing import Annotated
 
 import typer
 from rich import table
 
-from kubeforge import errors
+from control_plane.client import rest
+from kubeforge import api_session, errors
 from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
@@ -68,7 +68,9 @@ def kubeconfig(
     common.require_state(cluster_inventory, state)
     if user:
         issue = users.issue_certificate_kubeconfig if certificate else users.issue_kubeconfig
-        output.echo(asyncio.run(issue(cluster_inventory, state, user, groups, expires)), nl=False)
+        output.echo(
+            api_session.run_coroutine(issue(cluster_inventory, state, user, groups, expires)), nl=False
+        )
         common.stderr.print(f"It expires at {_format_local_time(expires)}.", markup=False, soft_wrap=True)
     elif revoke:
         _revoke_user_kubeconfigs(cluster_inventory, state, revoke, now)
@@ -90,11 +92,10 @@ def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> dateti
 def _revoke_user_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, user: str, now: datetime.datetime
 ) -> None:
-    async def revoke_credentials() -> tuple[int, tuple[users.Credential, ...]]:
-        async with users.admin_session(inventory, state) as api:
-            return await users.revoke_credentials(api, user, now), await users.list_credentials(api, now)
+    async def revoke_credentials(api: rest.Client) -> tuple[int, tuple[users.Credential, ...]]:
+        return await users.revoke_credentials(api, user, now), await users.list_credentials(api, now)
 
-    count, remaining = asyncio.run(revoke_credentials())
+    count, remaining = api_session.run(state, revoke_credentials)
     if expiries := [item.expires for item in remaining if item.user == user and item.is_certificate]:
         raise errors.UsageError(
             f"{user} has a client certificate, which cannot be revoked and is valid until "
@@ -111,14 +112,11 @@ def _revoke_user_kubeconfigs(
 def _list_user_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> None:
-    async def list_credentials() -> tuple[users.Credential, ...]:
-        async with users.admin_session(inventory, state) as api:
-            return await users.list_credentials(api, now)
 
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("USER", "GROUPS", "EXPIRES"):
         output_table.add_column(heading, no_wrap=True)
-    for credential in asyncio.run(list_credentials()):
+    for credential in api_session.run(state, lambda api: users.list_credentials(api, now)):
         expires = _format_local_time(credential.expires) + (
             " (certificate)" if credential.is_certificate else ""
         )

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
 
 from rich import console as consoles
 from rich import live, spinner, table, text
 from rich.console import Group, RenderableType
 
-from kubeforge import terminal
+from kubeforge import terminal, waiting
 
 
 class LiveReporter:
@@ -20,7 +19,7 @@ class LiveReporter:
         self._lock = threading.Lock()
         self._current_stage = ""
         self._stage_started_at = 0.0
-        self._started_at = time.monotonic()
+        self._started_at = waiting.now()
         self._steps_by_machine: dict[str, tuple[str, float]] = {}
         self._spinner = spinner.Spinner("dots", style="cyan")
         self._live_display = live.Live(
@@ -34,7 +33,7 @@ class LiveReporter:
 
     def stage_started(self, name: str) -> None:
         with self._lock:
-            self._current_stage, self._stage_started_at = name, time.monotonic()
+            self._current_stage, self._stage_started_at = name, waiting.now()
             self._steps_by_machine = {}
 
     def stage_ended(self, name: str, seconds: float, note: str) -> None:
@@ -56,7 +55,7 @@ class LiveReporter:
             if machine:
                 self._steps_by_machine.pop("", None)  # a machine's step ends the cluster-wide step
             if previous_step is None or previous_step[0] != words:
-                self._steps_by_machine[machine] = (words, time.monotonic())
+                self._steps_by_machine[machine] = (words, waiting.now())
 
     def note(self, words: str) -> None:
         self._console.print(text.Text(words))
@@ -73,7 +72,7 @@ class LiveReporter:
             )
         if not stage:
             return text.Text("")
-        now = time.monotonic()
+        now = waiting.now()
         total = (f"(total {now - self._started_at:.0f} s)", "dim")
         header = table.Table.grid(padding=(0, 1))
         header.add_row(self._spinner, text.Text.assemble(f"{stage:<15} {now - start_time:6.1f} s  ", total))

@@ -6,12 +6,11 @@ import os
 import shlex
 import sys
 import threading
-from concurrent import futures
 from typing import Annotated
 
 import typer
 
-from kubeforge import errors, terminal
+from kubeforge import errors, fan_out, terminal
 from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
@@ -112,20 +111,23 @@ def logs(
                     [f"{host.name}: {(problem.strip() or 'journalctl failed').splitlines()[-1]}"]
                 )
 
-    problems: list[ssh.Unreachable | errors.MachineError] = []
-    with futures.ThreadPoolExecutor(max_workers=len(selected_machines)) as pool:
-        jobs = [pool.submit(stream_journal, number, host) for number, host in enumerate(selected_machines)]
-        try:
-            for job in futures.as_completed(jobs):
-                try:
-                    job.result()
-                except (ssh.Unreachable, errors.MachineError) as error:
-                    problems.append(error)
-        except KeyboardInterrupt:
-            # The reader threads block on the network, so exit without waiting for them.
-            sys.stdout.flush()
-            os._exit(130)
-    if problems:
+    try:
+        outcomes = fan_out.outcomes(
+            lambda item: stream_journal(*item),
+            enumerate(selected_machines),
+            expected=(ssh.Unreachable, errors.MachineError),
+            limit=len(selected_machines),
+            read_only=True,
+        )
+    except KeyboardInterrupt:
+        # The reader threads block on the network, so exit without waiting for them.
+        sys.stdout.flush()
+        os._exit(130)
+    if problems := [
+        outcome.error
+        for outcome in outcomes
+        if isinstance(outcome.error, ssh.Unreachable | errors.MachineError)
+    ]:
         raise errors.MachineError([str(error) for error in problems], hint=problems[0].hint)
     unknown_units = [name for name in unit or () if name.removesuffix(".service") not in UNITS]
     if unknown_units and not line_count:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from concurrent import futures
 from typing import Annotated
 
 import typer
@@ -37,12 +36,7 @@ def recover_etcd(
     common.require_converged(cluster_inventory, state)
     with common.working(cluster_inventory, state, "recover-etcd"):
         connected_inventory = provisioning.with_connections(cluster_inventory, state)
-        with futures.ThreadPoolExecutor(max_workers=len(connected_inventory.machines)) as pool:
-            status_futures = {
-                machine.name: pool.submit(machine_status.read, connected_inventory, machine, state)
-                for machine in connected_inventory.machines
-            }
-        statuses = {name: future.result() for name, future in status_futures.items()}
+        statuses = machine_status.read_all(connected_inventory, state)
         reports = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
         expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
         if not source and (expired_certs := expiry_report.expired_etcd_certificates(expiries, common.now())):

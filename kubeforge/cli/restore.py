@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Annotated
 
 import msgspec
 import typer
 
-from control_plane.api.errors import StatusError
 from control_plane.api.meta import name_of
 from control_plane.api.resources import NODES
-from control_plane.client import rest
 from control_plane.client.responses import ObjectList
 from control_plane.lib.datastore_files import keys as at_rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.cli import backup, common, output
 from kubeforge.inventory import model
 from kubeforge.operations.backup import lost_datastore, restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.migration import schedule
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.preflight import ownership
 from kubeforge.stages.preflight import stage as preflight
@@ -50,13 +46,9 @@ def _read_encryption_keys(file: Path | None) -> at_rest.Keys | None:
 def _list_nodes(state: states.ClusterState) -> ObjectList:
     """List the Nodes. If the API is unavailable, as it may be before a restore, the list is empty."""
 
-    async def fetch_nodes() -> ObjectList:
-        async with admin_client.client(state) as api, asyncio.timeout(_API_TIMEOUT_SECONDS):
-            return await api.list(NODES)
-
     try:
-        return asyncio.run(fetch_nodes())
-    except (rest.Unavailable, StatusError, TimeoutError):
+        return api_session.run(state, lambda api: api.list(NODES), timeout=_API_TIMEOUT_SECONDS)
+    except api_session.ApiError:
         return ObjectList(items=[], resource_version="0")
 
 

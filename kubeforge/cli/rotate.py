@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import sys
-import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -14,7 +12,7 @@ import typer
 
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
-from kubeforge import errors, progress
+from kubeforge import api_session, errors, progress, waiting
 from kubeforge.cli import common, output
 from kubeforge.inventory import members, model
 from kubeforge.operations import credential_renewal, users
@@ -222,10 +220,10 @@ def _renew_dependents(
     view: progress.Reporter,
 ) -> list[str]:
     """Renew everything that depends on the old keys, and return notes for the administrator."""
-    start_time = time.monotonic()
+    start_time = waiting.now()
     view.stage_started("renew")
     messages = [_renew_dependents_of_rotation(inventory, state, rotation, view) for rotation in rotations]
-    view.stage_ended("renew", time.monotonic() - start_time, "")
+    view.stage_ended("renew", waiting.now() - start_time, "")
     return messages
 
 
@@ -246,10 +244,10 @@ def _renew_dependents_of_rotation(
         renew = functools.partial(
             credential_renewal.renew_token_secrets, warn=lambda text: view.note(f"warning: {text}")
         )
-        asyncio.run(_run_with_api_client(inventory, state, renew))
+        api_session.run(state, renew)
         connected_inventory = provisioning.with_connections(inventory, state)
         credential_renewal.renew_pod_tokens(connected_inventory, state, rotation.load_old_key(), view.step)
-        user_names = asyncio.run(_run_with_api_client(inventory, state, _revoke_credentials))
+        user_names = api_session.run(state, _revoke_credentials)
         message = "Tokens are signed with a new key."
         if user_names:
             message += (
@@ -258,9 +256,9 @@ def _renew_dependents_of_rotation(
         return message
     if isinstance(rotation, adopted_encryption.AdoptedKeyRotation):
         rewrite = functools.partial(credential_renewal.rewrite_objects, names=rotation.resources())
-        objects = f"{asyncio.run(_run_with_api_client(inventory, state, rewrite))} objects"
+        objects = f"{api_session.run(state, rewrite)} objects"
     else:
-        count = asyncio.run(_run_with_api_client(inventory, state, credential_renewal.rewrite_secrets))
+        count = api_session.run(state, credential_renewal.rewrite_secrets)
         objects = f"{count} Secrets"
     return (
         f"{objects} were re-encrypted with a new key. Make a new backup, because older ones "
@@ -280,17 +278,8 @@ def _distrust_removed_cas(
             distrust_ca = functools.partial(
                 credential_renewal.distrust_ca, path=rotation.ca_name, old=removed_certs
             )
-            asyncio.run(_run_with_api_client(inventory, state, distrust_ca))
+            api_session.run(state, distrust_ca)
             rotation.forget_removed_certificates()
-
-
-async def _run_with_api_client(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    operation: Callable[[rest.Client], Awaitable[ResultT]],
-) -> ResultT:
-    async with users.admin_session(inventory, state) as api:
-        return await operation(api)
 
 
 async def _revoke_credentials(api: rest.Client) -> list[str]:

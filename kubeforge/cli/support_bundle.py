@@ -5,14 +5,13 @@ from __future__ import annotations
 import io
 import tarfile
 from collections.abc import Iterator
-from concurrent import futures
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from control_plane.lib.files import atomic_write
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.cli import common, logs, output
 from kubeforge.inventory import model
 from kubeforge.operations import cluster_status
@@ -73,10 +72,11 @@ def _collect_bundle_files(
         status = cluster_status.collect_status(inventory, state, common.now())
         yield "status.json", output.encode(cluster_status.status_document(status))
         yield from sources.collect_cluster_files(state)
-    with futures.ThreadPoolExecutor(_CONNECTIONS) as pool:
-        collected_files = pool.map(
-            lambda m: sources.collect_machine_files(m, state, logs.UNITS, lines), connected_inventory.machines
-        )
-        for machine, files in zip(connected_inventory.machines, collected_files, strict=True):
-            common.print_lines([f"Collected {machine.name}"])
-            yield from files
+
+    def collect(machine: model.Machine) -> list[sources.File]:
+        files = sources.collect_machine_files(machine, state, logs.UNITS, lines)
+        common.print_lines([f"Collected {machine.name}"])
+        return files
+
+    for files in fan_out.run(collect, connected_inventory.machines, limit=_CONNECTIONS):
+        yield from files

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
-import time
 from collections.abc import Iterator
-from concurrent import futures
 from typing import Any
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.client import rest
 from control_plane.lib.datastore_files import record
-from kubeforge import __version__
+from kubeforge import __version__, api_session, waiting
 from kubeforge.config import hardening
 from kubeforge.inventory import members, model
 from kubeforge.operations import adoption_status, diagnosis, machine_status, service_health, users
@@ -24,7 +20,6 @@ from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import unfinished
 from kubeforge.stages.addons import report
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
@@ -94,23 +89,16 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 def collect_status(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> Status:
     """Ask all machines and the API server. What does not respond is part of the result, not an error."""
     connected_inventory = provisioning.with_connections(inventory, state)
-    with futures.ThreadPoolExecutor(
-        max_workers=min(_MAX_CONNECTIONS, len(connected_inventory.machines))
-    ) as pool:
-        results = pool.map(
-            lambda machine: machine_status.read(connected_inventory, machine, state),
-            connected_inventory.machines,
-        )
-        statuses = {
-            machine.name: result
-            for machine, result in zip(connected_inventory.machines, results, strict=True)
-        }
+    statuses = machine_status.read_all(connected_inventory, state, limit=_MAX_CONNECTIONS)
     try:
-        api = asyncio.run(_ask(inventory, state, now))
-    except rest.Unavailable as error:
-        api = ApiStatus(problem=f"is unavailable: {admin_client.failure_reason(error)}")
-    except api_errors.StatusError as error:
-        api = ApiStatus(problem=f"returns an error: {error.message}")
+        api = api_session.run(
+            state, lambda client: _ask(client, inventory, now), patience=api_session.Patience.BRIEF
+        )
+    except api_session.ApiError as error:
+        problem = (
+            f"returns an error: {error.status.message}" if error.status else f"is unavailable: {error.reason}"
+        )
+        api = ApiStatus(problem=problem)
     differences = list(
         removal_plan.membership_differences(inventory, members.read(state), (node.name for node in api.nodes))
     )
@@ -204,8 +192,8 @@ def _check_services(
 ) -> dict[str, service_health.Report]:
     """Check the machines' services. If it `waits`, those that have just started get time to catch up."""
     reports = _read_service_reports(inventory, names, state)
-    deadline = time.monotonic() + STARTUP_GRACE_SECONDS * service_health.max_slowdown(reports)
-    while waits and time.monotonic() < deadline:
+    wait = waiting.ProgressTimeout(STARTUP_GRACE_SECONDS * service_health.max_slowdown(reports), 1)
+    while waits:
         starting_names = [
             name
             for name, report in reports.items()
@@ -217,16 +205,18 @@ def _check_services(
         ]
         if not starting_names:
             break
-        time.sleep(1)
+        try:
+            wait.sleep_sync("waiting for services to start")
+        except waiting.TimedOut:
+            break  # The reports have their problems.
         reports |= _read_service_reports(inventory, starting_names, state)
     return reports
 
 
-async def _ask(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> ApiStatus:
-    async with admin_client.client(state) as api:
-        credentials = await users.list_credentials(api, now)
-        rows = await report.addon_statuses(api, inventory)
-        return ApiStatus(await verify.list_nodes(api), credentials, await backups.read_last_backup(api), rows)
+async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datetime) -> ApiStatus:
+    credentials = await users.list_credentials(api, now)
+    rows = await report.addon_statuses(api, inventory)
+    return ApiStatus(await verify.list_nodes(api), credentials, await backups.read_last_backup(api), rows)
 
 
 def _missing_default_settings(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:

@@ -7,9 +7,7 @@ import datetime
 import functools
 import hashlib
 import json
-import time
 from collections.abc import Callable, Collection, Sequence
-from concurrent import futures
 from http import HTTPStatus
 from typing import TypeVar
 
@@ -22,7 +20,7 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
-from kubeforge import errors
+from kubeforge import errors, fan_out, waiting
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.preflight import kubelet_certificates
@@ -184,7 +182,7 @@ def renew_kubelet_certificates(
 
     Raises: errors.VerifyError if a kubelet is unreachable or has not renewed by the deadline.
     """
-    deadline = time.monotonic() + DEADLINE
+    deadline = waiting.now() + DEADLINE
     pending_machines, outputs = inventory.cluster, ("",) * len(inventory.cluster)
     while True:
         all_facts = _run_on_machines(
@@ -197,7 +195,7 @@ def renew_kubelet_certificates(
         ]
         if not pending_renewals:
             return
-        if time.monotonic() > deadline:
+        if waiting.now() > deadline:
             details = "; ".join(f"{machine.name}: {text.strip()}" for machine, text in pending_renewals)
             raise errors.VerifyError(
                 f"some kubelets have no certificate from the new CA: {details}",
@@ -219,8 +217,7 @@ def _run_on_machines(
     Raises: errors.VerifyError when a machine cannot be reached.
     """
     try:
-        with futures.ThreadPoolExecutor(max_workers=min(64, len(targets))) as pool:
-            return tuple(pool.map(function, targets))
+        return tuple(fan_out.run(function, targets))
     except ssh.Unreachable as error:
         raise errors.VerifyError(str(error), hint=error.hint) from error
 
@@ -232,7 +229,7 @@ def renew_pod_tokens(
 
     Raises: errors.VerifyError if pods still have old tokens at the deadline.
     """
-    key, deadline = key_id(old), time.monotonic() + DEADLINE
+    key, wait = key_id(old), waiting.ProgressTimeout(DEADLINE, POLL)
     pending_machines, script = inventory.cluster, f"{_TOKEN_HEADERS_COMMAND}; systemctl restart kubelet"
     while pending_machines:
         headers = _run_on_machines(pending_machines, functools.partial(_run_script, state, script))
@@ -241,17 +238,17 @@ def renew_pod_tokens(
             for machine, output in zip(pending_machines, headers, strict=True)
             if key in map(_jwt_key_id, output.split())
         )
-        if pending_machines and time.monotonic() > deadline:
-            raise errors.VerifyError(
-                f"pods on {', '.join(machine.name for machine in pending_machines)} have no new tokens yet",
-                hint="nothing is lost, because both keys are trusted; run the same command again",
-            )
         for machine in pending_machines:
             progress(machine.name, "issuing new tokens to pods")
         script = _TOKEN_HEADERS_COMMAND
-        time.sleep(POLL)
+        if pending_machines:
+            error = errors.VerifyError(
+                f"pods on {', '.join(machine.name for machine in pending_machines)} have no new tokens yet",
+                hint="nothing is lost, because both keys are trusted; run the same command again",
+            )
+            wait.sleep_sync(error.message, error=error)
     progress("", "waiting for pods to use their new tokens")
-    time.sleep(TOKEN_REREAD_SECONDS)
+    waiting.sleep_sync(TOKEN_REREAD_SECONDS)
 
 
 def _run_script(state: states.ClusterState, script: str, machine: model.Machine) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from kubeforge import fan_out
 from kubeforge.inventory import model
 from kubeforge.operations import adoption_status, service_health
 from kubeforge.operations.backup import etcd_health
@@ -85,3 +86,11 @@ def _unit_states_command(units: list[str], unconverted: frozenset[str]) -> str:
 def down_bgp_peers(lines: Iterable[str]) -> Iterator[str]:
     """Extract the addresses of BGP peers without a session from the script's output."""
     return (line.removeprefix("bgp=") for line in lines if line.startswith("bgp="))
+
+
+def read_all(
+    inventory: model.Inventory, state: states.ClusterState, *, limit: int = fan_out.MAX_PARALLEL
+) -> dict[str, MachineStatus]:
+    """Return the status of every machine by name."""
+    statuses = fan_out.run(lambda machine: read(inventory, machine, state), inventory.machines, limit=limit)
+    return {machine.name: status for machine, status in zip(inventory.machines, statuses, strict=True)}

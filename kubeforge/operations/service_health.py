@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping, Sequence
-from concurrent import futures
 
 import msgspec
 
+from kubeforge import fan_out
 from kubeforge.config import bgp
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
@@ -81,10 +81,11 @@ def read_service_reports(
 ) -> dict[str, Report]:
     """Check the machines with these names in parallel."""
     selected_machines = [machine for machine in inventory.machines if machine.name in names]
-    with futures.ThreadPoolExecutor(max_workers=_MAX_CONNECTIONS) as pool:
-        check = functools.partial(read, request=request) if request else read
-        reports = pool.map(lambda machine: check(inventory, machine, state), selected_machines)
-        return {machine.name: report for machine, report in zip(selected_machines, reports, strict=True)}
+    check = functools.partial(read, request=request) if request else read
+    reports = fan_out.run(
+        lambda machine: check(inventory, machine, state), selected_machines, limit=_MAX_CONNECTIONS
+    )
+    return {machine.name: report for machine, report in zip(selected_machines, reports, strict=True)}
 
 
 def with_essential_functions(service: Service) -> Service:

@@ -6,18 +6,15 @@ meanwhile, because machines boot in any order.
 
 from __future__ import annotations
 
-import asyncio
+import functools
 import shlex
-import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent import futures
 
-from kubeforge import errors, waiting
+from kubeforge import api_session, errors, fan_out, waiting
 from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.operations.upgrade import rollout
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.state import local as states
 
@@ -47,8 +44,7 @@ def _run_on_machines(
             return str(error)
         return ""
 
-    with futures.ThreadPoolExecutor(max_workers=64) as pool:
-        return list(filter(None, pool.map(run_on_machine, machines)))
+    return list(filter(None, fan_out.run(run_on_machine, machines)))
 
 
 def stop(
@@ -125,15 +121,11 @@ def start(
 
 
 def _wait_for_api(state: states.ClusterState) -> None:
-    async def wait_until_api_ready() -> None:
-        async with admin_client.client(state) as api:
-            await admin_client.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
-
-    try:
-        asyncio.run(wait_until_api_ready())
-    except TimeoutError as error:
-        hint = "see: kubeforge status; if certificates have expired meanwhile, run: kubeforge up"
-        raise errors.VerifyError(f"the API did not become ready: {error}", hint=hint) from error
+    api_session.run(
+        state,
+        lambda api: api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE),
+        hint="see: kubeforge status; if certificates have expired meanwhile, run: kubeforge up",
+    )
 
 
 def _wait_for_nodes(
@@ -146,7 +138,7 @@ def _wait_for_nodes(
 
     They need not be Ready, because a CNI plugin's pods may wait for the controllers.
     """
-    timeout = waiting.ProgressTimeout(NODES_DEADLINE, rollout.POLL)
+    timeout = waiting.ProgressTimeout(NODES_DEADLINE, rollout.POLL, report=functools.partial(progress, ""))
     while True:
         heartbeats = rollout.read_health(state).heartbeats
         missing_nodes = [
@@ -154,8 +146,9 @@ def _wait_for_nodes(
             for node in inventory.cluster
             if heartbeats.get(node.name) in (None, stale_heartbeats.get(node.name))
         ]
-        timeout.observe_state(len(missing_nodes))
-        if not missing_nodes or timeout.is_expired:
+        if not missing_nodes:
+            return []
+        try:
+            timeout.sleep_sync(f"waiting for {len(missing_nodes)} nodes", state=len(missing_nodes))
+        except waiting.TimedOut:
             return [f"{name}: its kubelet has not reported" for name in missing_nodes]
-        progress("", f"waiting for {len(missing_nodes)} nodes")
-        time.sleep(timeout.poll_interval)

@@ -18,9 +18,9 @@ from control_plane.api import resources as api_resources
 from control_plane.api.meta import Object
 from control_plane.client import config, rest
 from control_plane.lib.tls import certificates
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import model, upstream
-from kubeforge.stages.builtin_objects import admin_client, manifests
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.pki import kubeconfig, user_certificate, user_token
 from kubeforge.state import local as states
 
@@ -112,7 +112,7 @@ async def issue_certificate_kubeconfig(
         )
     except ValueError as error:
         raise errors.UsageError(f"no certificate can be issued for {user}: {error}") from error
-    async with admin_session(inventory, state) as api:
+    async with api_session.session(state) as api:
         await api.create(
             api_resources.CONFIG_MAPS, _new_record(user, groups, expires, type="certificate"), NAMESPACE
         )
@@ -140,7 +140,7 @@ async def issue_kubeconfig(
         )
     record = _new_record(user, groups, expires)
     name = record["metadata"]["name"]
-    async with admin_session(inventory, state) as api:
+    async with api_session.session(state) as api:
         created_record = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
         token = user_token.sign_user_token(
             certificates.load_key((state.pki_dir / "sa.key").read_bytes()),
@@ -152,7 +152,7 @@ async def issue_kubeconfig(
         )
         ca = (state.pki_dir / "ca.crt").read_bytes()
         client_config = config.ClientConfig(server=api.config.server, ca=ca, token=token)
-        async with rest.Client(client_config, user_agent=admin_client.FIELD_MANAGER) as user_client:
+        async with api_session.connect(client_config) as user_client:
             try:
                 await user_client.raw("GET", "/version")
             except api_errors.StatusError as error:
@@ -188,17 +188,9 @@ async def _delete_record(api: rest.Client, credential: Credential) -> None:
 
 @contextlib.asynccontextmanager
 async def admin_session(inventory: model.Inventory, state: states.ClusterState) -> AsyncIterator[rest.Client]:
-    """Yield an API client with admin credentials.
+    """The released name of `api_session.session`.
 
     Raises: errors.VerifyError if the API is unavailable or rejects a request.
     """
-    try:
-        async with admin_client.client(state) as api:
-            yield api
-    except rest.Unavailable as error:
-        raise errors.VerifyError(
-            f"the API at {inventory.api_url} is unavailable: {admin_client.failure_reason(error)}",
-            hint="see: kubeforge status, and kubeforge logs -u kube-apiserver",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(f"the API rejected a request: {error.message}") from error
+    async with api_session.session(state) as api:
+        yield api

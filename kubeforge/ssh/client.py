@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,6 +24,10 @@ logging.getLogger("paramiko").propagate = False
 TIMEOUT = 10.0
 """Seconds for the TCP connection. A machine that has accepted it gets longer, because it may be slow."""
 SCRIPT_TIMEOUT_SECONDS = 120.0
+_SUDO_FAILURE = re.compile(
+    r"^sudo(-rs)?: (?!unable to resolve host)|sudo: (command )?not found|not in the sudoers"
+    r"|^Sorry, (try again|user )|is not allowed to (run sudo|execute)"
+)
 
 
 class Unreachable(Exception):
@@ -33,6 +38,10 @@ class Unreachable(Exception):
         self.machine = machine
         self.cause = cause
         self.hint = hint
+
+
+class ScriptFailed(Unreachable):
+    """The machine was reached, but a script failed there. Most callers report both cases alike."""
 
 
 class Output(msgspec.Struct, frozen=True):
@@ -122,7 +131,7 @@ def run_as_root(
 ) -> str:
     """Run a script as root and return what it prints.
 
-    Raises: Unreachable.
+    Raises: ScriptFailed, or Unreachable if the connection or sudo fails.
     """
     command, password = connection.wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
     try:
@@ -132,8 +141,17 @@ def run_as_root(
             machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
         ) from error
     if output.code:
-        lines = (output.stderr or output.stdout).strip().splitlines() or [f"exit code {output.code}"]
-        raise Unreachable(
-            machine.name, f"as root: {lines[-1]}", "use ansible_user: root or allow passwordless sudo"
-        )
+        raise failure_as_root(machine.name, output.code, output.stderr or output.stdout)
     return output.stdout
+
+
+def failure_as_root(machine: str, code: int, output: str) -> Unreachable:
+    """Return the error for a non-zero exit `code`, which says whether sudo or the command failed."""
+    lines = output.strip().splitlines() or [f"exit code {code}"]
+    if any(map(_SUDO_FAILURE.search, lines)):
+        return Unreachable(
+            machine, f"as root: {lines[-1]}", "use ansible_user: root or allow passwordless sudo"
+        )
+    return ScriptFailed(
+        machine, f"a command failed: {lines[-1]}", "correct that on the machine, and run the command again"
+    )

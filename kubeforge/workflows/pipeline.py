@@ -6,12 +6,11 @@ finishes an interrupted one.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, waiting
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.operations.migration import kinds as migration_kinds
@@ -226,18 +225,18 @@ def run(
     for stage in stages:
         if not stage.needed(outcome):
             continue
-        started_at = time.monotonic()
+        started_at = waiting.now()
         context.reporter.stage_started(stage.name)
         try:
             outcome = stage.run(context, outcome)
         except migration_kinds.MigrationNeeded:
-            seconds = time.monotonic() - started_at
+            seconds = waiting.now() - started_at
             context.reporter.stage_ended(stage.name, seconds, "found a change that takes several steps")
             raise
         except BaseException:
-            context.reporter.stage_failed(stage.name, time.monotonic() - started_at)
+            context.reporter.stage_failed(stage.name, waiting.now() - started_at)
             raise
-        seconds = time.monotonic() - started_at
+        seconds = waiting.now() - started_at
         outcome = update_outcome(outcome, times=(*outcome.times, (stage.name, seconds)))
         context.reporter.stage_ended(stage.name, seconds, stage.note(outcome))
     return outcome

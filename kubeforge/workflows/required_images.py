@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from control_plane.api.meta import Object
-from kubeforge import resources
+from kubeforge import api_session, resources
 from kubeforge.inventory import model
 from kubeforge.operations.images import mentions, references
 from kubeforge.stages.addons import helm_commands, sources
@@ -59,7 +58,9 @@ def find(inventory: model.Inventory) -> Requirements:
         objects = [manifest.object for manifest in addon.manifests]
         if addon.chart:
             try:
-                objects = asyncio.run(helm.render_offline(addon, addon.settings.namespace or "default"))
+                objects = api_session.run_coroutine(
+                    helm.render_offline(addon, addon.settings.namespace or "default")
+                )
             except (helm_commands.HelmError, ValueError) as error:
                 problems.append(
                     f"add-on {addon.name}: its chart cannot be rendered without a cluster: {error}"

@@ -11,8 +11,9 @@ import pytest
 import yaml
 
 from control_plane.lib.tls import certificates
+from kubeforge import api_session
 from kubeforge.config import software
-from kubeforge.operations.upgrade import api_clients_program, api_usage, probes
+from kubeforge.operations.upgrade import api_clients_program, api_usage
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.stages.software import api_history
 from tests.support import releases
@@ -77,7 +78,7 @@ def create_policy(cluster, version, name):
 
 def find(cluster, finder, new):
     removed = api_history.removed_apis(minor(cluster), new)
-    return probes.call_api(cluster.state, lambda api: finder(api, removed))
+    return api_session.run(cluster.state, lambda api: finder(api, removed))
 
 
 def test_objects_that_were_written_in_a_removed_version_are_listed(older):

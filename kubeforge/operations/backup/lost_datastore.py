@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping
 
-from control_plane.api import errors as api_errors
 from control_plane.api import resources
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import members, model
-from kubeforge.stages.builtin_objects import admin_client, manifests
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
@@ -99,14 +97,13 @@ def _previous_datastore_machines(inventory: model.Inventory, state: states.Clust
 def _is_api_empty(state: states.ClusterState) -> bool:
     """Return whether the API responds, and has none of the ClusterRoleBindings that every cluster gets."""
 
-    async def has_no_role_bindings() -> bool:
-        async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE_SECONDS):
-            result = await api.list(
-                resources.CLUSTER_ROLE_BINDINGS, label_selector="=".join(manifests.MANAGED_BY_LABEL)
-            )
-            return not result.items
+    async def has_no_role_bindings(api: rest.Client) -> bool:
+        result = await api.list(
+            resources.CLUSTER_ROLE_BINDINGS, label_selector="=".join(manifests.MANAGED_BY_LABEL)
+        )
+        return not result.items
 
     try:
-        return asyncio.run(has_no_role_bindings())
-    except (rest.Unavailable, api_errors.StatusError, errors.StateError, TimeoutError):
+        return api_session.run(state, has_no_role_bindings, timeout=_RESPONSE_SECONDS)
+    except (api_session.ApiError, errors.StateError):
         return False  # this run may be what repairs the API server

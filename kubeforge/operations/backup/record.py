@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import datetime
 
 import msgspec
@@ -11,7 +11,8 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources as api_resources
 from control_plane.client import rest
 from control_plane.lib.datastore_files import record
-from kubeforge.stages.builtin_objects import admin_client, manifests, stage
+from kubeforge import api_session
+from kubeforge.stages.builtin_objects import manifests, stage
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -35,12 +36,5 @@ def record_manual_backup(state: states.ClusterState, file: str, now: datetime.da
         "metadata": {"name": record.NAME, "namespace": record.NAMESPACE, "labels": manifests.MANAGED_BY},
         "data": msgspec.to_builtins(entry),
     }
-
-    async def write_backup_record() -> None:
-        async with admin_client.client(state) as api:
-            await stage.apply_object(api, config_map)
-
-    try:
-        asyncio.run(write_backup_record())
-    except (rest.Unavailable, api_errors.StatusError):
-        return
+    with contextlib.suppress(api_session.ApiError):
+        api_session.run(state, lambda api: stage.apply_object(api, config_map))

@@ -6,13 +6,12 @@ import contextlib
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent import futures
 from typing import TypeVar
 
 import msgspec
 import paramiko
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing, limits
@@ -136,19 +135,10 @@ def run_on_machines(
         with ssh.connect(machine, state.known_hosts) as client:
             return work(client, machine)
 
-    results: dict[str, Result] = {}
-    problems: list[ssh.Unreachable] = []
-    with futures.ThreadPoolExecutor(max_workers=at_once) as pool:
-        for name, future in {
-            machine.name: pool.submit(connect_and_run, machine) for machine in machines
-        }.items():
-            try:
-                results[name] = future.result()
-            except ssh.Unreachable as error:
-                problems.append(error)
-    if problems:
+    outcomes = fan_out.outcomes(connect_and_run, machines, expected=ssh.Unreachable, limit=at_once)
+    if problems := [outcome.error for outcome in outcomes if outcome.error]:
         raise errors.MachineError([str(error) for error in problems], hint=problems[0].hint)
-    return results
+    return {outcome.item.name: outcome.result() for outcome in outcomes}
 
 
 def stream_script_output(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Iterator[bytes]:

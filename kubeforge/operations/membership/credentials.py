@@ -7,12 +7,11 @@ Each change is recorded in the state first, from which every `up` and `restore` 
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import shlex
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import PurePosixPath
 
 import msgspec
@@ -23,10 +22,10 @@ from control_plane.api import errors as api_errors
 from control_plane.api.node_credentials import Revocation
 from control_plane.client import rest
 from control_plane.lib.tls import certificate_files, certificates
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import model, upstream
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import admin_client, revocation_record
+from kubeforge.stages.builtin_objects import revocation_record
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.preflight import facts, kubelet_certificates
@@ -65,10 +64,16 @@ def revoke(
         await builtin_objects.delete_bootstrap_tokens(api)
 
     listed_names = ", ".join(sorted(names))
-    if problem := _call_api(state, record):
-        message = f"the credentials of {listed_names} are not revoked yet, because the API failed: {problem}"
+    try:
+        api_session.run(state, record, timeout=_API_SECONDS)
+    except api_session.ApiError as error:
+        message = (
+            f"the credentials of {listed_names} are not revoked yet, because the API failed: {error.reason}"
+        )
         if not force:
-            raise errors.VerifyError(message, hint="run the command again once kubeforge status passes")
+            raise errors.VerifyError(
+                message, hint="run the command again once kubeforge status passes"
+            ) from error
         return [f"{message}; once it works, run: kubeforge up"]
     if upstream.uses_upstream(inventory, "kube-apiserver"):
         return [
@@ -139,28 +144,14 @@ def _accept_from_now(state: states.ClusterState, names: Collection[str]) -> None
         record_in_state(max(last_issued_at, await _server_time(api)))
         await revocation_record.synchronize(api, state)
 
-    if _call_api(state, record):
+    try:
+        api_session.run(state, record, timeout=_API_SECONDS)
+    except api_session.ApiError:
         record_in_state(int(time.time()))
 
 
 def _time_after(revocation: Revocation | None) -> int:
     return revocation.time + 1 if revocation else 0
-
-
-def _call_api(state: states.ClusterState, action: Callable[[rest.Client], Awaitable[None]]) -> str:
-    """Run `action`, and return why the API failed, or an empty string."""
-
-    async def run() -> None:
-        async with admin_client.client(state) as api, asyncio.timeout(_API_SECONDS):
-            await action(api)
-
-    try:
-        asyncio.run(run())
-    except TimeoutError:
-        return "timed out"
-    except (rest.Unavailable, api_errors.StatusError) as error:
-        return admin_client.failure_reason(error)
-    return ""
 
 
 async def _server_time(api: rest.Client) -> int:

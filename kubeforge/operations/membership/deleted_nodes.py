@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from collections.abc import Callable, Collection, Sequence
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import members, model
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
@@ -47,28 +47,31 @@ def register_again(
         for machine in inventory.cluster
         if machine.name in current_members and (limit is None or machine.name in limit)
     ]
-    return asyncio.run(_register_again(machines, state, progress)) if machines else []
+    return (
+        api_session.run(state, lambda api: _register_again(api, machines, state, progress))
+        if machines
+        else []
+    )
 
 
 async def _register_again(
-    machines: Sequence[model.Machine], state: states.ClusterState, progress: Progress
+    api: rest.Client, machines: Sequence[model.Machine], state: states.ClusterState, progress: Progress
 ) -> list[str]:
     restarted_names: list[str] = []
-    async with admin_client.client(state) as api:
-        with contextlib.suppress(TimeoutError, rest.Unavailable, api_errors.StatusError):
-            async with asyncio.timeout(_LIST_SECONDS):
-                node_names = {node.name for node in await verify.list_nodes(api)}
-            for machine in [machine for machine in machines if machine.name not in node_names]:
-                progress(machine.name, "registering its deleted Node again")
-                old_pods = (await api.list(PODS, field_selector=f"spec.nodeName={machine.name}")).items
-                if await asyncio.to_thread(_restart_kubelet, machine, state):
-                    restarted_names.append(machine.name)
-                    for problem in await _delete_pods_with_addresses(api, old_pods):
-                        progress(machine.name, problem)
-            # A rollout's health gate would count these nodes as failed.
-            async with asyncio.timeout(_READY_SECONDS):
-                while restarted_names and not await _are_ready(api, restarted_names):  # noqa: ASYNC110
-                    await asyncio.sleep(_POLL_SECONDS)
+    with contextlib.suppress(TimeoutError, waiting.TimedOut, *api_session.FAILURES):
+        async with asyncio.timeout(_LIST_SECONDS):
+            node_names = {node.name for node in await verify.list_nodes(api)}
+        for machine in [machine for machine in machines if machine.name not in node_names]:
+            progress(machine.name, "registering its deleted Node again")
+            old_pods = (await api.list(PODS, field_selector=f"spec.nodeName={machine.name}")).items
+            if await asyncio.to_thread(_restart_kubelet, machine, state):
+                restarted_names.append(machine.name)
+                for problem in await _delete_pods_with_addresses(api, old_pods):
+                    progress(machine.name, problem)
+        # A rollout's health gate would count these nodes as failed.
+        wait = waiting.ProgressTimeout(_READY_SECONDS, _POLL_SECONDS, report=functools.partial(progress, ""))
+        while restarted_names and not await _are_ready(api, restarted_names):
+            await wait.sleep("waiting for the registered nodes to be Ready")
     return restarted_names
 
 

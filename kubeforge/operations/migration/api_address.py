@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import shlex
 import socket
@@ -10,12 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.client import config, rest
-from kubeforge import errors
+from control_plane.client import config
+from kubeforge import api_session, errors
 from kubeforge.config import api_endpoint
 from kubeforge.inventory import clouds, members, model
 from kubeforge.operations.migration import interface
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
@@ -188,16 +186,16 @@ def _wait_for_new_address(run: interface.Run) -> None:
         config.load_kubeconfig(str(run.state.super_admin_kubeconfig)), server=url
     )
 
-    async def wait() -> None:
-        async with rest.Client(settings, user_agent=admin_client.FIELD_MANAGER) as api:
-            await admin_client.wait_for_api_ready(api, READY_SECONDS)
-
     run.reporter.step("", f"waiting for the API at {url}")
     try:
-        asyncio.run(wait())
-    except TimeoutError as error:
+        api_session.run(
+            settings,
+            lambda api: api_session.wait_for_api_ready(api, READY_SECONDS),
+            patience=api_session.Patience.BRIEF,
+        )
+    except api_session.ApiError as error:
         raise errors.VerifyError(
-            f"the API does not respond at its new address {url}: {error}",
+            f"the API does not respond at its new address {url}: {error.reason}",
             hint="all clients still use the old address; correct the DNS record, load balancer or firewall, "
             "or put the old values back, and run kubeforge up again",
         ) from error

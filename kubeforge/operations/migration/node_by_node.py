@@ -6,9 +6,7 @@ another one, because every rollout uncordons their nodes, and a change may inclu
 
 from __future__ import annotations
 
-import asyncio
 import shlex
-import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import TypeVar
 
@@ -19,7 +17,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
-from kubeforge import errors, progress
+from kubeforge import api_session, errors, progress, waiting
 from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.operations.images import cri
@@ -27,9 +25,8 @@ from kubeforge.operations.migration import interface, pod_restarts, workloads
 from kubeforge.operations.migration.workloads import Wait
 from kubeforge.operations.upgrade import draining
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import admin_client, drain
+from kubeforge.stages.builtin_objects import drain, eviction
 from kubeforge.state import local as states
-from kubeforge.waiting import ProgressTimeout
 
 ANNOTATION = "kubeforge.io/migrating"
 """Its value says what to do with the cordon at the end."""
@@ -54,6 +51,8 @@ async def main(endpoint, *keys):
 
 asyncio.run(main(*sys.argv[1:]))
 """
+
+_API_HINT = "check the cluster with kubeforge status, and run kubeforge up again"
 
 _Result = TypeVar("_Result")
 
@@ -85,12 +84,9 @@ def call(
 
     Raises: errors.VerifyError.
     """
-
-    async def send() -> _Result:
-        async with admin_client.client(state) as api:
-            return await requests(api)
-
-    return draining.call_api(send, hint)
+    return api_session.run(
+        state, requests, hint=hint or _API_HINT, patience=api_session.Patience.LONG, repeatable=True
+    )
 
 
 def problems(nodes: Iterable[Object]) -> list[str]:
@@ -183,10 +179,6 @@ def _is_cordoned_by_user(node: Object) -> bool:
     return bool(node["spec"].get("unschedulable")) and not is_ours
 
 
-def _is_unschedulable(pod: Object) -> bool:
-    return (meta.get_condition(pod, "PodScheduled") or {}).get("status") == "False"
-
-
 class _NodeRun:
     def __init__(self, run: interface.Run, change: NodeChange, name: str) -> None:
         self._run, self._change, self._name = run, change, name
@@ -246,7 +238,7 @@ class _NodeRun:
 
     async def _return_to_service(self, api: rest.Client) -> None:
         ending = meta.annotations_of(await api.get(NODES, self._name)).get(ANNOTATION)
-        pending = [pod for pod in await self._list_pods(api, "") if _is_unschedulable(pod)]
+        pending = [pod for pod in await self._list_pods(api, "") if eviction.is_unschedulable(pod)]
         if ending == _UNCORDON:
             self._report("uncordoning")
             await api.patch(NODES, self._name, {"spec": {"unschedulable": None}})
@@ -260,7 +252,7 @@ class _NodeRun:
             api,
             is_outdated,
             lambda _, message: self._report(message),
-            is_stranded=_is_unschedulable,
+            is_stranded=eviction.is_unschedulable,
             spares_stranded=spares_stranded,
             downtime=self._run.downtime,
         )
@@ -274,7 +266,7 @@ class _NodeRun:
         return [pod for pod in pods if pod_restarts.is_running(pod) and self._is_outdated_here(pod)]
 
     async def _wait_until_ready(self, api: rest.Client) -> Object:
-        timeout = ProgressTimeout(READY_SECONDS)
+        timeout = api_session.wait_for(api, READY_SECONDS, report=self._report)
         while True:
             try:
                 if meta.is_condition_true(node := await api.get(NODES, self._name), "Ready"):
@@ -282,21 +274,19 @@ class _NodeRun:
             except api_errors.StatusError as error:
                 if error.code != 404:
                     raise
-            if timeout.is_expired:
-                raise errors.VerifyError(
-                    f"the node {self._name} was not ready within {READY_SECONDS:.0f} s",
-                    hint=f"see kubeforge status; repair it and {_AGAIN}",
-                )
-            self._report("waiting for the node to be ready")
-            await asyncio.sleep(timeout.poll_interval)
+            timed_out = errors.VerifyError(
+                f"the node {self._name} was not ready within {READY_SECONDS:.0f} s",
+                hint=f"see kubeforge status; repair it and {_AGAIN}",
+            )
+            await timeout.sleep("waiting for the node to be ready", error=timed_out)
 
     async def _wait_for_pods(self, api: rest.Client, uids: Collection[str]) -> None:
         """Wait for the pending pods that needed this node, so that the next node takes no second replica."""
-        timeout = ProgressTimeout(pod_restarts.STALL_SECONDS)
-        scheduling_deadline = time.monotonic() + SCHEDULING_SECONDS
+        timeout = api_session.wait_for(api, pod_restarts.STALL_SECONDS, drain.POLL, report=self._report)
+        scheduling_deadline = waiting.now() + SCHEDULING_SECONDS
         downtime = self._run.downtime
         while uids:
-            unscheduled = await self._list_pods(api, "") if time.monotonic() < scheduling_deadline else []
+            unscheduled = await self._list_pods(api, "") if waiting.now() < scheduling_deadline else []
             pods = [
                 pod
                 for pod in (*unscheduled, *filter(pod_restarts.is_running, await self._list_pods(api)))
@@ -305,15 +295,15 @@ class _NodeRun:
             ]
             if not (names := list(map(meta.key_of, pods))):
                 return
-            timeout.observe_state(len(names))
-            if timeout.is_expired and downtime:
+            listed = pod_restarts.list_names(names)
+            try:
+                await timeout.sleep(f"waiting for {listed}", state=len(names))
+            except waiting.TimedOut as error:
+                if not downtime:
+                    raise errors.VerifyError(
+                        f"these pods did not become ready on {self._name}: {listed}",
+                        hint=f"repair them and {_AGAIN}; or add {workloads.DOWNTIME_FLAG}",
+                    ) from error
                 for pod in pods:
                     downtime.give_up(workloads.workload_of(pod), Wait.RECOVERY)
                 return
-            if timeout.is_expired:
-                raise errors.VerifyError(
-                    f"these pods did not become ready on {self._name}: {pod_restarts.list_names(names)}",
-                    hint=f"repair them and {_AGAIN}; or add {workloads.DOWNTIME_FLAG}",
-                )
-            self._report(f"waiting for {pod_restarts.list_names(names)}")
-            await asyncio.sleep(max(drain.POLL, timeout.poll_interval))

@@ -7,21 +7,20 @@ run also waits until the workload has recovered.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterable, Sequence
+import functools
+from collections.abc import Iterable, Sequence
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.operations.migration import workloads
 from kubeforge.operations.migration.workloads import Wait, Workload
-from kubeforge.stages.builtin_objects import admin_client, drain
-from kubeforge.waiting import ProgressTimeout
+from kubeforge.stages.builtin_objects import drain, eviction
 
-Selector = Callable[[Object], bool]
+Selector = eviction.Selector
 STALL_SECONDS = 600.0
 """How long no pod may make progress."""
 _MOST_WORKLOADS = 20
@@ -34,7 +33,7 @@ _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 
 def is_running(pod: Object) -> bool:
     """Return whether a pod is on a node and has not finished."""
-    return bool(pod["spec"].get("nodeName")) and not _is_finished(pod)
+    return bool(pod["spec"].get("nodeName")) and not eviction.is_finished(pod)
 
 
 def is_static(pod: Object) -> bool:
@@ -84,35 +83,32 @@ async def replace_pods(
     Raises: errors.VerifyError if nothing has changed for `stall_seconds`.
     """
     replacement = _Replacement(api, is_outdated, is_stranded, spares_stranded, downtime)
-    timeout = ProgressTimeout(stall_seconds)
+    new_timeout = functools.partial(
+        waiting.ProgressTimeout, stall_seconds, drain.POLL, report=functools.partial(progress, "")
+    )
+    timeout = new_timeout()
     fewest_left: int | None = None
     while True:
         try:
             left, reasons = await replacement.advance()
         except (rest.Unavailable, api_errors.StatusError) as error:
-            left, reasons = None, [f"the API failed: {admin_client.failure_reason(error)}"]
+            left, reasons = None, [f"the API failed: {api_session.failure_reason(error)}"]
         if not reasons:
             return
         if left is not None and (fewest_left is None or left < fewest_left):
-            fewest_left, timeout = left, ProgressTimeout(stall_seconds)
-        if timeout.is_expired and replacement.give_up():
-            timeout = ProgressTimeout(stall_seconds)
-        if timeout.is_expired:
-            raise errors.VerifyError(
-                "\n".join([f"no pod could be replaced for {stall_seconds:.0f} s", *reasons[:_MOST_NAMES]]),
-                hint="repair or scale down those workloads, and run kubeforge up again. To continue although "
-                f"they go down, add {workloads.DOWNTIME_FLAG}",
-            )
-        progress("", f"replacing pods, {fewest_left or 0} left; {reasons[0]}")
-        await asyncio.sleep(max(drain.POLL, timeout.poll_interval))
-
-
-def _is_ready(pod: Object) -> bool:
-    return meta.is_condition_true(pod, "Ready") and not meta.is_deleting(pod)
-
-
-def _is_finished(pod: Object) -> bool:
-    return pod["status"].get("phase") in ("Succeeded", "Failed")
+            fewest_left, timeout = left, new_timeout()
+        try:
+            await timeout.sleep(f"replacing pods, {fewest_left or 0} left; {reasons[0]}")
+        except waiting.TimedOut as error:
+            if not replacement.give_up():
+                raise errors.VerifyError(
+                    "\n".join(
+                        [f"no pod could be replaced for {stall_seconds:.0f} s", *reasons[:_MOST_NAMES]]
+                    ),
+                    hint="repair or scale down those workloads, and run kubeforge up again. To continue "
+                    f"although they go down, add {workloads.DOWNTIME_FLAG}",
+                ) from error
+            timeout = new_timeout()
 
 
 class _Replacement:
@@ -130,6 +126,7 @@ class _Replacement:
         self._api, self._is_outdated, self._is_stranded = api, is_outdated, is_stranded
         self._losses: dict[Workload, int] = {}
         self._disrupted = 0
+        self._evictor = eviction.Evictor(api, is_stranded, allows_downtime=downtime is not None)
 
     def give_up(self) -> bool:
         """Stop protecting the workloads that are waited for, if that is allowed. Return whether any were."""
@@ -150,7 +147,7 @@ class _Replacement:
         for pod in (await self._api.list(PODS)).items:
             workload = workloads.workload_of(pod)
             is_ignored = meta.is_deleting(pod) and self._has_given_up(workload, Wait.TERMINATION)
-            if not is_static(pod) and not _is_finished(pod) and not is_ignored:
+            if not is_static(pod) and not eviction.is_finished(pod) and not is_ignored:
                 by_workload.setdefault(workload, []).append(pod)
         outdated = {workload: self._outdated_among(pods) for workload, pods in sorted(by_workload.items())}
         reasons = {
@@ -173,10 +170,6 @@ class _Replacement:
         is_spared = self._spares_stranded and any(map(self._is_stranded, pods))
         return list(filter(meta.is_deleting, outdated)) if is_spared else outdated
 
-    def _count_available(self, pods: Sequence[Object]) -> int:
-        """Count the ready pods, and those that will be once their node is back."""
-        return sum(_is_ready(pod) or (self._is_stranded(pod) and not meta.is_deleting(pod)) for pod in pods)
-
     async def _reason_to_wait(
         self, workload: Workload, pods: Sequence[Object], outdated: Sequence[Object]
     ) -> str:
@@ -185,13 +178,13 @@ class _Replacement:
             return f"{meta.name_of(terminating)} is terminating"
         if workload not in self._losses or self._has_given_up(workload, Wait.RECOVERY):
             return ""
-        available, needed = self._count_available(pods), self._losses[workload]
+        available, needed = self._evictor.count_available(pods), self._losses[workload]
         # The workload may also have been scaled down, or have finished.
         if available < needed and (desired := await workloads.desired_pods(self._api, workload)) is not None:
             needed = min(needed, desired)
         if available < needed:
             self._stalled[workload] = Wait.RECOVERY
-            unready = (pod for pod in pods if not _is_ready(pod) and not self._is_stranded(pod))
+            unready = (pod for pod in pods if not eviction.is_ready(pod) and not self._is_stranded(pod))
             name = next(map(meta.name_of, unready), "")
             return f"{name} is not ready" if name else "its controller has not created a new pod"
         return ""
@@ -199,22 +192,18 @@ class _Replacement:
     async def _evict(self, workload: Workload, pods: Sequence[Object], outdated: Sequence[Object]) -> str:
         if self._disrupted >= _MOST_WORKLOADS:
             return "waiting for its turn"
-        pod, available = min(outdated, key=_is_ready), self._count_available(pods)
-        if _is_ready(pod):
-            if available == 1 and not self._downtime and await self._wants_several_pods(workload, pods):
+        pod, available = min(outdated, key=eviction.is_ready), self._evictor.count_available(pods)
+        if eviction.is_ready(pod):
+            if await self._evictor.must_keep(pod, pods):
                 return f"{meta.name_of(pod)} is its last ready pod"
             await self._record(self._losses | {workload: available})
         if self._has_given_up(workload, Wait.EVICTION):
             await self._api.delete(PODS, meta.name_of(pod), meta.namespace_of(pod), uid=meta.uid_of(pod))
-        elif refusal := await drain.evict_pod(self._api, pod):
+        elif refusal := await self._evictor.evict(pod, pods):
             self._stalled[workload] = Wait.EVICTION
             return f"{meta.name_of(pod)}: {refusal}"
         self._disrupted += 1
         return f"{meta.name_of(pod)} was evicted"
-
-    async def _wants_several_pods(self, workload: Workload, pods: Sequence[Object]) -> bool:
-        desired = await workloads.desired_pods(self._api, workload)
-        return (sum(not meta.is_deleting(pod) for pod in pods) if desired is None else desired) > 1
 
     async def _record(self, losses: dict[Workload, int]) -> None:
         if losses != self._losses:

@@ -1,4 +1,4 @@
-"""Says how many pods a workload wants, and records which workloads have yet to recover from an eviction."""
+"""Records which workloads have yet to recover from an eviction, and which a migration has given up."""
 
 from __future__ import annotations
 
@@ -9,32 +9,17 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, resources
+from control_plane.api import resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge.stages.builtin_objects.eviction import CONTROLLERS as CONTROLLERS
+from kubeforge.stages.builtin_objects.eviction import Workload as Workload
+from kubeforge.stages.builtin_objects.eviction import desired_pods as desired_pods
+from kubeforge.stages.builtin_objects.eviction import pods_wanted_by as pods_wanted_by
+from kubeforge.stages.builtin_objects.eviction import workload_of as workload_of
 
 RECORD_NAMESPACE, RECORD_NAME = "kube-system", "kubeforge-evictions"
 DOWNTIME_FLAG = "--allow-downtime"
-CONTROLLERS = {
-    ("apps/v1", "ReplicaSet"): resources.REPLICA_SETS,
-    ("apps/v1", "StatefulSet"): resources.STATEFUL_SETS,
-    ("apps/v1", "DaemonSet"): resources.DAEMON_SETS,
-    ("batch/v1", "Job"): resources.JOBS,
-    ("v1", "ReplicationController"): resources.REPLICATION_CONTROLLERS,
-}
-
-
-class Workload(msgspec.Struct, frozen=True, order=True):
-    """The controller of some pods, or a pod that has none."""
-
-    kind: str
-    name: str
-    namespace: str
-    uid: str
-    api_version: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.kind} {self.name} in {self.namespace}"
 
 
 class Wait(enum.Enum):
@@ -62,54 +47,6 @@ class Downtime:
         if not self.has_given_up(workload, wait):
             self._warn(f"warning: {workload} {wait.value}; continuing because of {DOWNTIME_FLAG}")
         self._given_up.add((workload.uid, wait))
-
-
-def workload_of(pod: Object) -> Workload:
-    namespace = meta.namespace_of(pod)
-    if owner := meta.controller_of(pod):
-        return Workload(owner["kind"], owner["name"], namespace, owner["uid"], owner["apiVersion"])
-    return Workload("Pod", meta.name_of(pod), namespace, meta.uid_of(pod))
-
-
-async def desired_pods(api: rest.Client, workload: Workload) -> int | None:
-    """Return how many pods should be running, or None for a kind of controller that we do not know.
-
-    Raises: rest.Unavailable, api_errors.StatusError.
-    """
-    if not workload.api_version:
-        return 0
-    if (resource := CONTROLLERS.get((workload.api_version, workload.kind))) is None:
-        return None
-    try:
-        controller: Object = await api.get(resource, workload.name, workload.namespace)
-    except api_errors.StatusError as error:
-        # A pod's owner reference can have a name that no object could have.
-        if api_errors.is_not_found(error) or error.reason == "BadRequest":
-            return 0
-        raise
-    return pods_wanted_by(controller, workload)
-
-
-def pods_wanted_by(controller: Object, workload: Workload) -> int:
-    """Return how many pods should be running, given the object that has the workload's name."""
-    if meta.uid_of(controller) != workload.uid or meta.is_deleting(controller):
-        return 0
-    spec, status = controller["spec"], controller.get("status") or {}
-    if workload.kind == "DaemonSet":
-        return int(status.get("desiredNumberScheduled", 0))
-    return _desired_job_pods(controller) if workload.kind == "Job" else int(spec.get("replicas", 1))
-
-
-def _desired_job_pods(job: Object) -> int:
-    """Source: `manageJob` in upstream's Job controller."""
-    spec, status = job["spec"], job.get("status") or {}
-    endings = ("Complete", "Failed", "FailureTarget", "SuccessCriteriaMet")
-    if spec.get("suspend") or any(meta.is_condition_true(job, condition) for condition in endings):
-        return 0
-    parallelism, succeeded = int(spec.get("parallelism", 1)), int(status.get("succeeded", 0))
-    if spec.get("completions") is None:
-        return 0 if succeeded else parallelism
-    return max(0, min(parallelism, int(spec["completions"]) - succeeded))
 
 
 async def read_losses(api: rest.Client) -> dict[Workload, int]:

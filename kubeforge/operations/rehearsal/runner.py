@@ -7,14 +7,13 @@ import importlib.util
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import msgspec
 
 from control_plane.lib import rehearsal_protocol as protocol
-from kubeforge import errors
+from kubeforge import errors, waiting
 from kubeforge.dev import launch
 from kubeforge.inventory import model
 from kubeforge.operations.rehearsal import snapshot
@@ -109,14 +108,14 @@ def _write_to_stdin(process: subprocess.Popen[bytes], data: bytes) -> bool:
 def _feed_snapshot(
     process: subprocess.Popen[bytes], parts: Generator[bytes, None, None], progress: Progress
 ) -> None:
-    size, reported_at = 0, time.monotonic()
+    size, reported_at = 0, waiting.now()
     with contextlib.closing(parts):
         for chunk in parts:
             if not _write_to_stdin(process, chunk):
                 return
             size += len(chunk)
-            if time.monotonic() - reported_at > _PROGRESS_SECONDS:
-                reported_at = time.monotonic()
+            if waiting.now() - reported_at > _PROGRESS_SECONDS:
+                reported_at = waiting.now()
                 progress("", f"received {size >> 20:,} MiB of the snapshot")
     assert process.stdin is not None
     process.stdin.close()

@@ -5,7 +5,6 @@ An unavailable part of the cluster never raises an error, because that is when a
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import importlib.metadata
 import platform
@@ -21,10 +20,10 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import api_session
 from kubeforge.inventory import model
 from kubeforge.operations.support import machine_files, redaction, safe_values
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.bundle import release
 from kubeforge.stages.pki import encryption
 from kubeforge.state import encryption as state_encryption
@@ -142,28 +141,25 @@ def collect_cluster_files(state: states.ClusterState) -> list[File]:
     """The API server's health checks, Nodes, the status of pods that are not Ready, and warning Events."""
     files: list[File] = []
 
-    async def collect_from_api() -> None:
-        async with asyncio.timeout(_API_SECONDS), admin_client.client(state) as api:
-            try:
-                checks = (await api.raw("GET", "/readyz?verbose")).decode(errors="replace")
-            except api_errors.StatusError as error:
-                checks = error.message
-            files.append(("cluster/readyz.txt", checks))
-            nodes = (await api.list(resources.NODES)).items
-            files.append(("cluster/nodes.yaml", _dump_fields(nodes, ("spec", "status"))))
-            pods = (await api.list(resources.PODS, field_selector="status.phase!=Succeeded")).items
-            not_ready = [_without_termination_messages(pod) for pod in pods if not _is_pod_ready(pod)]
-            files.append(("cluster/pods-not-ready.yaml", _dump_fields(not_ready, ("status",))))
-            events = (await api.list(resources.EVENTS, field_selector="type=Warning")).items
-            fields = ("involvedObject", "reason", "message", "count", "lastTimestamp")
-            files.append(("cluster/warning-events.yaml", _dump_fields(events, fields)))
+    async def collect_from_api(api: rest.Client) -> None:
+        try:
+            checks = (await api.raw("GET", "/readyz?verbose")).decode(errors="replace")
+        except api_errors.StatusError as error:
+            checks = error.message
+        files.append(("cluster/readyz.txt", checks))
+        nodes = (await api.list(resources.NODES)).items
+        files.append(("cluster/nodes.yaml", _dump_fields(nodes, ("spec", "status"))))
+        pods = (await api.list(resources.PODS, field_selector="status.phase!=Succeeded")).items
+        not_ready = [_without_termination_messages(pod) for pod in pods if not _is_pod_ready(pod)]
+        files.append(("cluster/pods-not-ready.yaml", _dump_fields(not_ready, ("status",))))
+        events = (await api.list(resources.EVENTS, field_selector="type=Warning")).items
+        fields = ("involvedObject", "reason", "message", "count", "lastTimestamp")
+        files.append(("cluster/warning-events.yaml", _dump_fields(events, fields)))
 
     try:
-        asyncio.run(collect_from_api())
-    except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
-        files.append(
-            ("cluster/unavailable.txt", f"{admin_client.failure_reason(error) or 'no response in time'}\n")
-        )
+        api_session.run(state, collect_from_api, patience=api_session.Patience.BRIEF, timeout=_API_SECONDS)
+    except api_session.ApiError as error:
+        files.append(("cluster/unavailable.txt", f"{error.reason}\n"))
     return files
 
 

@@ -19,8 +19,9 @@ import msgspec
 from control_plane.api import meta, scheme
 from control_plane.api.resources import CONFIG_MAPS, SECRETS, GroupVersionResource
 from control_plane.client import rest
+from kubeforge import api_session
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import api_clients_program, config_rollout, probes
+from kubeforge.operations.upgrade import api_clients_program, config_rollout
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.software import api_history
 from kubeforge.stages.software.api_history import Api
@@ -74,9 +75,9 @@ def _query(
     state: states.ClusterState, what: str, find: Callable[[rest.Client], Awaitable[list[str]]]
 ) -> list[str]:
     try:
-        return probes.call_api(state, find)
-    except probes.Unavailable as error:
-        return [f"The {what} could not be checked against the other Kubernetes version: {error}"]
+        return api_session.run(state, find)
+    except api_session.ApiError as error:
+        return [f"The {what} could not be checked against the other Kubernetes version: {error.summary}"]
 
 
 def _format_names(names: Collection[str]) -> str:

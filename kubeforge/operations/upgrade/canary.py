@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import time
 
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, PODS
 from control_plane.client import rest
+from kubeforge import api_session, waiting
 from kubeforge.config import schema
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.bundle import images
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
@@ -54,30 +52,26 @@ def check_node_with_canary(
 ) -> str:
     """Return why a new pod on the node cannot resolve a name in the cluster, or an empty string."""
     seconds = DEADLINE * slowdown
+    pod = canary_pod(settings, node, seconds)
     try:
-        return asyncio.run(_run_canary_pod(canary_pod(settings, node, seconds), state, seconds))
-    except rest.Unavailable as error:
-        return f"the API is unavailable: {admin_client.failure_reason(error)}"
-    except api_errors.StatusError as error:
-        return error.message
+        return api_session.run(state, lambda api: _run_canary_pod(api, pod, seconds))
+    except api_session.ApiError as error:
+        return error.summary
 
 
-async def _run_canary_pod(manifest: Object, state: states.ClusterState, seconds: float) -> str:
-    async with admin_client.client(state) as api:
-        current_pod: Object = await api.create(PODS, manifest, NAMESPACE)
-        name, deadline = current_pod["metadata"]["name"], time.monotonic() + seconds
-        try:
-            while (phase := current_pod["status"].get("phase")) not in ("Succeeded", "Failed"):
-                if time.monotonic() > deadline:
-                    return verify.pod_failure_reason(current_pod) or await _canary_unfinished_reason(
-                        api, name, phase
-                    )
-                await asyncio.sleep(POLL)
-                current_pod = await api.get(PODS, name, NAMESPACE)
-            return "" if phase == "Succeeded" else verify.pod_failure_reason(current_pod) or "it has failed"
-        finally:
-            with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
-                await api.delete(PODS, name, NAMESPACE)
+async def _run_canary_pod(api: rest.Client, manifest: Object, seconds: float) -> str:
+    current_pod: Object = await api.create(PODS, manifest, NAMESPACE)
+    name, wait = current_pod["metadata"]["name"], waiting.ProgressTimeout(seconds, POLL)
+    try:
+        while (phase := current_pod["status"].get("phase")) not in ("Succeeded", "Failed"):
+            await wait.sleep("waiting for the canary pod")
+            current_pod = await api.get(PODS, name, NAMESPACE)
+        return "" if phase == "Succeeded" else verify.pod_failure_reason(current_pod) or "it has failed"
+    except waiting.TimedOut:
+        return verify.pod_failure_reason(current_pod) or await _canary_unfinished_reason(api, name, phase)
+    finally:
+        with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
+            await api.delete(PODS, name, NAMESPACE)
 
 
 async def _canary_unfinished_reason(api: rest.Client, name: str, phase: str) -> str:

@@ -2,30 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import time
-from collections.abc import Callable, Collection, Coroutine, Iterator
-from http import HTTPStatus
-from typing import Any, TypeVar
+from collections.abc import Collection, Iterator
 
-from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import NODES
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import admin_client, drain
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.state import local as states
-from kubeforge.waiting import ProgressTimeout
 
 DRAINED_ANNOTATION = "kubeforge.io/emptied"
 """Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
-API_OUTAGE_SECONDS = 120.0
-"""Seconds that the API may be unavailable after a change, which can restart it or move its address."""
 _UNCORDON_HINT = "drained nodes stay cordoned until you run the command again"
-
-_Result = TypeVar("_Result")
 
 
 @contextlib.contextmanager
@@ -37,12 +27,19 @@ def drain_nodes_during_block(
 
     Raises: errors.VerifyError.
     """
-    schedulable_nodes = _call_api(lambda: _annotate_schedulable_nodes(state, names))
-    _retry_during_outage(
-        lambda: drain.drain_nodes(inventory, state, schedulable_nodes, progress, control_plane=True)
+    schedulable_nodes = api_session.run(
+        state, lambda api: _annotate_schedulable_nodes(api, names), patience=api_session.Patience.LONG
+    )
+    drain.drain_nodes(
+        inventory, state, schedulable_nodes, progress, control_plane=True, patience=api_session.Patience.LONG
     )
     yield
-    _call_api(lambda: uncordon(state, schedulable_nodes), _UNCORDON_HINT)
+    api_session.run(
+        state,
+        lambda api: uncordon_nodes(api, schedulable_nodes),
+        hint=_UNCORDON_HINT,
+        patience=api_session.Patience.LONG,
+    )
 
 
 def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
@@ -51,80 +48,35 @@ def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
     Raises: errors.VerifyError.
     """
 
-    async def uncordon_annotated_nodes() -> tuple[str, ...]:
-        async with admin_client.client(state) as api:
-            nodes = (await api.list(NODES)).items
+    async def uncordon_annotated_nodes(api: rest.Client) -> tuple[str, ...]:
+        nodes = (await api.list(NODES)).items
         names = tuple(meta.name_of(node) for node in nodes if DRAINED_ANNOTATION in meta.annotations_of(node))
-        await uncordon(state, names)
+        await uncordon_nodes(api, names)
         return names
 
-    return _call_api(uncordon_annotated_nodes, _UNCORDON_HINT)
+    return api_session.run(
+        state, uncordon_annotated_nodes, hint=_UNCORDON_HINT, patience=api_session.Patience.LONG
+    )
 
 
-def _call_api(requests: Callable[[], Coroutine[Any, Any, _Result]], hint: str = "") -> _Result:
-    """Send `requests`, which must be safe to repeat.
-
-    Raises: errors.VerifyError.
-    """
-
-    def attempt() -> _Result:
-        try:
-            return asyncio.run(requests())
-        except rest.Unavailable as error:
-            reason = admin_client.failure_reason(error)
-            raise errors.VerifyError(f"the API is unavailable: {reason}", hint=hint) from error
-        except api_errors.StatusError as error:
-            raise errors.VerifyError(f"the API rejected a request: {error.message}", hint=hint) from error
-
-    return _retry_during_outage(attempt)
-
-
-call_api = _call_api
-
-
-def _retry_during_outage(attempt: Callable[[], _Result]) -> _Result:
-    """Repeat `attempt` while it fails because the API is unavailable or overloaded.
-
-    Raises: errors.VerifyError.
-    """
-    timeout: ProgressTimeout | None = None
-    while True:
-        try:
-            return attempt()
-        except errors.VerifyError as error:
-            # A drain can take minutes, so the timeout starts with the first failure.
-            timeout = timeout or ProgressTimeout(API_OUTAGE_SECONDS)
-            if timeout.is_expired or not _is_temporary(error.__cause__):
-                raise
-            time.sleep(timeout.poll_interval)
-
-
-def _is_temporary(error: BaseException | None) -> bool:
-    if isinstance(error, api_errors.StatusError):
-        return error.code == HTTPStatus.TOO_MANY_REQUESTS or error.code >= HTTPStatus.INTERNAL_SERVER_ERROR
-    return isinstance(error, rest.Unavailable)
-
-
-async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
+async def uncordon_nodes(api: rest.Client, names: Collection[str]) -> None:
     """Make nodes schedulable and remove our annotation.
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
-    async with admin_client.client(state) as api:
-        for name in names:
-            change = {
-                "metadata": {"annotations": {DRAINED_ANNOTATION: None}},
-                "spec": {"unschedulable": None},
-            }
-            await api.patch(NODES, name, change)
+    for name in names:
+        change = {
+            "metadata": {"annotations": {DRAINED_ANNOTATION: None}},
+            "spec": {"unschedulable": None},
+        }
+        await api.patch(NODES, name, change)
 
 
-async def _annotate_schedulable_nodes(state: states.ClusterState, names: Collection[str]) -> list[str]:
+async def _annotate_schedulable_nodes(api: rest.Client, names: Collection[str]) -> list[str]:
     """Annotate those of the nodes that are schedulable, and return their names."""
-    async with admin_client.client(state) as api:
-        nodes = (await api.list(NODES)).items
-        schedulable_nodes = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
-        schedulable_names = [name for name in schedulable_nodes if name in names]
-        for name in schedulable_names:
-            await api.patch(NODES, name, {"metadata": {"annotations": {DRAINED_ANNOTATION: "true"}}})
+    nodes = (await api.list(NODES)).items
+    schedulable_nodes = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
+    schedulable_names = [name for name in schedulable_nodes if name in names]
+    for name in schedulable_names:
+        await api.patch(NODES, name, {"metadata": {"annotations": {DRAINED_ANNOTATION: "true"}}})
     return schedulable_names

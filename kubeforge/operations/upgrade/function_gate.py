@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Collection, Iterator
 
+from kubeforge import api_session
 from kubeforge.inventory import model
 from kubeforge.operations import service_health
 from kubeforge.operations.upgrade import health_gate, leadership, probes
@@ -41,13 +42,13 @@ class FunctionGate:
         settings = self._inventory.settings
         if "kube-apiserver" in self._units:
             with self._reporting_what_is_untested("existing tokens"):
-                self._token = probes.call_api(self._state, probes.issue_token)
+                self._token = api_session.run(self._state, probes.issue_token)
         if self._units & _POD_PATH_UNITS and self._name in ready_nodes:
             nodes = [machine.name for machine in self._inventory.cluster if machine.name in ready_nodes]
             other_nodes = [node for node in nodes if node != self._name]
             node_by_pod = {"local": self._name} | ({"remote": other_nodes[-1]} if other_nodes else {})
             with self._reporting_what_is_untested("connections to pods"):
-                self._probe = probes.call_api(
+                self._probe = api_session.run(
                     self._state, lambda api: probes.start_servers(api, settings, node_by_pod, self._slowdown)
                 )
         if self._probe or self._token:
@@ -61,8 +62,8 @@ class FunctionGate:
     def _reporting_what_is_untested(self, what: str) -> Iterator[None]:
         try:
             yield
-        except probes.Unavailable as error:
-            self._progress(self._name, f"not testing {what}: {error}")
+        except api_session.ApiError as error:
+            self._progress(self._name, f"not testing {what}: {error.summary}")
 
     def findings(self) -> list[health_gate.Finding]:
         """Return what no longer works."""
@@ -73,8 +74,8 @@ class FunctionGate:
     def close(self) -> None:
         """Delete the test objects. If the API is unavailable, the next verification does that."""
         if self._units & _POD_PATH_UNITS:
-            with contextlib.suppress(probes.Unavailable):
-                probes.call_api(self._state, machine_paths.delete_rollout_namespaces)
+            with contextlib.suppress(api_session.ApiError):
+                api_session.run(self._state, machine_paths.delete_rollout_namespaces)
 
     def _read_reports(self, wait_seconds: float = 0.0) -> dict[str, service_health.Report]:
         """Check the machine, and an API server's path to it."""
@@ -91,7 +92,7 @@ class FunctionGate:
 
     def _check_controllers(self) -> dict[str, str]:
         settings = self._inventory.settings
-        results = probes.call_api(
+        results = api_session.run(
             self._state, lambda api: probes.check_controllers(api, settings, self._slowdown)
         )
         skipped = settings.upgrade.skip_checks
@@ -107,8 +108,8 @@ class FunctionGate:
         log_hint = f"see: kubeforge logs -m {self._name} -u kube-controller-manager -u kube-scheduler"
         try:
             results = self._check_controllers()
-        except probes.Unavailable as error:
-            results = {min(self._working_controllers): str(error)}
+        except api_session.ApiError as error:
+            results = {min(self._working_controllers): error.summary}
         return [
             health_gate.Finding(
                 f"after the change to {self._name}, {functions.describe_failure(name, problem)}",

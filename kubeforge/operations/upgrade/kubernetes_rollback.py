@@ -7,11 +7,10 @@ works from any admin host.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from concurrent import futures
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.config import software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.inventory import upstream as selection
@@ -84,8 +83,8 @@ def find_rollback(
         except ssh.Unreachable as error:
             raise errors.MachineError([str(error)], hint="nothing was changed") from error
 
-    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
-        return plan_rollback(inventory, running, dict(pool.map(read_binaries, machines)))
+    binaries = fan_out.run(read_binaries, machines, limit=connection.parallel_connections(inventory))
+    return plan_rollback(inventory, running, dict(binaries))
 
 
 def plan_rollback(

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import time
-from concurrent import futures
 
 from control_plane.api.meta import Object
 from control_plane.api.resources import LEASES
+from kubeforge import api_session, fan_out, waiting
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import probes
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
@@ -34,7 +32,7 @@ def hand_over(inventory: model.Inventory, state: states.ClusterState, unit: str,
     namespace = flags.get("leader-elect-resource-namespace", "kube-system")
 
     def read_holder() -> str:
-        lease: Object = probes.call_api(state, lambda api: api.get(LEASES, lease_name, namespace))
+        lease: Object = api_session.run(state, lambda api: api.get(LEASES, lease_name, namespace))
         return str(lease["spec"].get("holderIdentity") or "")
 
     def restart(machine: model.Machine) -> None:
@@ -49,11 +47,11 @@ def hand_over(inventory: model.Inventory, state: states.ClusterState, unit: str,
         for _ in range(ATTEMPTS):
             if holder.lower().startswith(prefix):
                 break
-            with futures.ThreadPoolExecutor() as pool:
-                list(pool.map(restart, others))
-            previous_holder, deadline = holder, time.monotonic() + ELECTION_SECONDS
-            while (holder := read_holder()) in ("", previous_holder) and time.monotonic() < deadline:
-                time.sleep(POLL)
-    except (probes.Unavailable, ssh.Unreachable):
+            fan_out.run(restart, others)
+            previous_holder, wait = holder, waiting.ProgressTimeout(ELECTION_SECONDS, POLL)
+            with contextlib.suppress(waiting.TimedOut):
+                while (holder := read_holder()) in ("", previous_holder):
+                    wait.sleep_sync("waiting for a new leader")
+    except (api_session.ApiError, ssh.Unreachable):
         return False
     return holder.lower().startswith(prefix)

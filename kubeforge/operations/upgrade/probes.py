@@ -6,12 +6,10 @@ the next verification deletes those namespaces.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,36 +17,15 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import api_session, waiting
 from kubeforge.config import schema
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.bundle import images
 from kubeforge.stages.verify import functions, machine_paths
-from kubeforge.state import local as states
 
 DEADLINE = 20.0
 """Seconds that controllers and test pods may take on an ordinary machine."""
 POLL = 0.25
 _LIFETIME_SECONDS = 3600
-_Result = TypeVar("_Result")
-
-
-class Unavailable(Exception):
-    """Says why test objects cannot be created."""
-
-
-def call_api(state: states.ClusterState, requests: Callable[[rest.Client], Awaitable[_Result]]) -> _Result:
-    """Raises: Unavailable."""
-
-    async def with_client() -> _Result:
-        async with admin_client.client(state) as api:
-            return await requests(api)
-
-    try:
-        return asyncio.run(with_client())
-    except rest.Unavailable as error:
-        raise Unavailable(f"the API is unavailable: {admin_client.failure_reason(error)}") from error
-    except api_errors.StatusError as error:
-        raise Unavailable(error.message) from error
 
 
 async def issue_token(api: rest.Client) -> str:
@@ -87,11 +64,12 @@ def server_spec(settings: schema.ClusterSettings) -> Object:
     }
 
 
-async def _wait_until(condition: Callable[[], Awaitable[object]], deadline: float) -> bool:
-    while not await condition():
-        if time.monotonic() > deadline:
-            return False
-        await asyncio.sleep(POLL)
+async def _wait_until(condition: Callable[[], Awaitable[object]], wait: waiting.ProgressTimeout) -> bool:
+    try:
+        while not await condition():
+            await wait.sleep("waiting for the test objects")
+    except waiting.TimedOut:
+        return False
     return True
 
 
@@ -124,7 +102,7 @@ async def start_servers(
         pods = (await api.list(resources.PODS, namespace)).items
         return all(pod["status"].get("phase") != "Pending" for pod in pods)
 
-    await _wait_until(have_started, time.monotonic() + DEADLINE * slowdown)
+    await _wait_until(have_started, api_session.wait_for(api, DEADLINE * slowdown, POLL))
     return msgspec.structs.replace(probe, pod_spec=server_spec(settings))
 
 
@@ -151,7 +129,7 @@ async def check_controllers(
     api: rest.Client, settings: schema.ClusterSettings, slowdown: float
 ) -> dict[str, str]:
     """Give the scheduler and the controllers work, and return the problem of each, which is "" for none."""
-    namespace, deadline = await _create_namespace(api), time.monotonic() + DEADLINE * slowdown
+    namespace, wait = await _create_namespace(api), api_session.wait_for(api, DEADLINE * slowdown, POLL)
     results: dict[str, str] = {}
 
     async def expect(
@@ -164,7 +142,7 @@ async def check_controllers(
             return accept((await api.list(resource, namespace, label_selector=labels)).items)
 
         name = "scheduling" if labels == "app=scheduled" else f"controllers:{problem}"
-        results[name] = "" if await _wait_until(is_done, deadline) else problem
+        results[name] = "" if await _wait_until(is_done, wait) else problem
 
     def is_observed(items: list[Any]) -> object:
         return (items[0].get("status") or {}).get("observedGeneration")

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import collections
 import contextlib
 import functools
 import threading
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent import futures
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import model
 from kubeforge.operations import service_health
 from kubeforge.operations.upgrade import (
@@ -29,7 +26,6 @@ from kubeforge.operations.upgrade import (
     wave_outcomes,
 )
 from kubeforge.operations.upgrade.waves import Wave
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.verify import functions
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
@@ -257,11 +253,11 @@ class _HealthGate:
             for name in self._machine_names
             if name in restarts_kubelet and name in heartbeats
         }
-        start_time = time.monotonic()
+        start_time = waiting.now()
         if self._observe_seconds:
             self._progress(self._machine_names[0], f"watching for {self._observe_seconds:.0f} s")
         while not self._stopped.is_set():
-            elapsed = time.monotonic() - start_time
+            elapsed = waiting.now() - start_time
             findings = self._node_findings(at_start, stale_heartbeats)
             if not findings and elapsed >= self._observe_seconds:
                 before, now = self._services_before_wave, self._read_services()
@@ -276,13 +272,11 @@ class _HealthGate:
                 findings = findings or self._canary_findings()
                 if not findings:
                     return
-            if findings and (
-                findings[0].is_final or time.monotonic() - start_time > DEADLINE * self._slowdown
-            ):
+            if findings and (findings[0].is_final or waiting.now() - start_time > DEADLINE * self._slowdown):
                 message = "\n".join(finding.message for finding in findings)
                 raise errors.VerifyError(message, hint=findings[0].hint)
             # On a slow machine, the checks take CPU time from the services that are starting.
-            self._stopped.wait((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
+            waiting.sleep_sync((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
         raise wave_outcomes.Cancelled("the rollout has stopped at another machine")
 
     def has_unhealthy_nodes(self, at_start: health_gate.Health) -> bool:
@@ -326,29 +320,28 @@ def read_health(
     state: states.ClusterState, with_pods_of: Collection[str] = (), *, all_nodes: bool = True
 ) -> health_gate.Health:
     """Read the health and the pods of some nodes from the API, and with `all_nodes` the others' health."""
-    return asyncio.run(_query_health(state, with_pods_of, all_nodes))
+    try:
+        return api_session.run(
+            state,
+            lambda api: _query_health(api, with_pods_of, all_nodes),
+            patience=api_session.Patience.BRIEF,
+        )
+    except api_session.ApiError as error:
+        return health_gate.Health(silent=error.status.message if error.status else error.reason)
 
 
 async def _query_health(
-    state: states.ClusterState, pod_nodes: Collection[str], all_nodes: bool = True
+    api: rest.Client, pod_nodes: Collection[str], all_nodes: bool = True
 ) -> health_gate.Health:
     selectors = [""] if all_nodes else [f"metadata.name={name}" for name in pod_nodes]
-    async with admin_client.client(state) as api:
-        try:
-            nodes = [
-                node
-                for selector in selectors
-                for node in (await api.list(NODES, field_selector=selector)).items
-            ]
-            pods = [
-                pod
-                for name in pod_nodes
-                for pod in (await api.list(PODS, field_selector=f"spec.nodeName={name}")).items
-            ]
-        except rest.Unavailable as error:
-            return health_gate.Health(silent=admin_client.failure_reason(error))
-        except api_errors.StatusError as error:
-            return health_gate.Health(silent=error.message)
+    nodes = [
+        node for selector in selectors for node in (await api.list(NODES, field_selector=selector)).items
+    ]
+    pods = [
+        pod
+        for name in pod_nodes
+        for pod in (await api.list(PODS, field_selector=f"spec.nodeName={name}")).items
+    ]
     summaries = [verify.node_info(node) for node in nodes]
     under_pressure = {node.name for node in summaries if node.pressure}
     return health_gate.Health(

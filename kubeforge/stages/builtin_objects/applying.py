@@ -12,8 +12,8 @@ from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 from kubeforge import waiting
+from kubeforge.api_session import FIELD_MANAGER
 from kubeforge.stages.builtin_objects import field_ownership, manifests, ownership
-from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER
 
 BUILTIN_MANAGER = ownership.BUILTIN_MANAGER
 CONFLICT_ATTEMPTS = 8

@@ -1,14 +1,13 @@
 """Cordons and drains nodes before their machines are removed, and then deletes the Nodes.
 
-Evictions respect PodDisruptionBudgets and are retried until the deadline. DaemonSet pods and static pods are
-left to stop with the machine. Pods on an unreachable node are evicted without waiting for them to terminate.
+Blocked evictions are retried until the deadline. DaemonSet pods and static pods are left to stop with
+the machine. Pods on an unreachable node are evicted without waiting for them to terminate.
 
 Source: kubectl drain's rules.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 
@@ -17,18 +16,15 @@ from control_plane.api import meta, node_addresses, validation_names
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import hybrid, members, model
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.builtin_objects import eviction
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 600.0
 """Seconds allowed for draining all nodes."""
 POLL = 1.0
-_TOO_MANY_REQUESTS, _NOT_FOUND = 429, 404
-_POD_REFUSALS = ("more than one PodDisruptionBudget", "because it is being terminated")
-"""Errors that concern one pod or its namespace, and must not keep other pods from being evicted."""
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 
@@ -41,6 +37,7 @@ def drain_nodes(
     *,
     timeout: float = TIMEOUT_SECONDS,
     control_plane: bool = False,
+    patience: api_session.Patience = api_session.Patience.NORMAL,
 ) -> None:
     """Drain the nodes `names` within `timeout` seconds.
 
@@ -49,55 +46,30 @@ def drain_nodes(
     if not names or not state.super_admin_kubeconfig.exists():
         return
     drainer = Drainer(progress, control_plane=control_plane)
-    asyncio.run(_drain_with_timeout(inventory, state, names, drainer, timeout))
+    api_session.run(
+        state,
+        lambda api: drainer.drain(api, names, timeout),
+        doing=f"draining {', '.join(names)}",
+        hint="no machine was deleted; repair the cluster and run the command again; see: kubeforge status",
+        patience=patience,
+    )
 
 
 def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
     """Delete the Node objects of machines that are gone."""
+
+    async def delete(api: rest.Client) -> None:
+        for name in names:
+            try:
+                await api.delete(NODES, name)
+            except api_errors.StatusError as error:
+                if api_session.is_temporary(error):
+                    raise
+
     if names and state.super_admin_kubeconfig.exists():
-        asyncio.run(_delete_nodes(state, names))
-
-
-async def _drain_with_timeout(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    names: Sequence[str],
-    drainer: Drainer,
-    timeout: float,
-) -> None:
-    try:
-        async with admin_client.client(state) as api, asyncio.timeout(timeout):
-            await drainer.drain(api, names)
-    except TimeoutError as error:
-        blocked_messages = [
-            f"{pod}: {reason}"
-            for pods in drainer.blocked_pods.values()
-            for pod, reason in sorted(pods.items())
-        ]
-        raise errors.VerifyError(
-            "\n".join(
-                [
-                    (
-                        f"some pods on {', '.join(names)} were not evicted within {timeout:.0f} s and "
-                        "keep running there"
-                    ),
-                    *blocked_messages,
-                ]
-            ),
-            hint="the nodes stay cordoned; run the command again, or undo that with: kubectl uncordon",
-        ) from error
-    except rest.Unavailable as error:
-        raise errors.VerifyError(
-            (
-                f"{inventory.api_url} is unavailable, so {', '.join(names)} cannot be drained: "
-                f"{admin_client.failure_reason(error)}"
-            ),
-            hint="repair the cluster before you remove machines; see: kubeforge status",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(
-            f"draining {', '.join(names)}: {error.message}", hint="no machine was deleted; run again"
-        ) from error
+        # In a cloud, the cloud-controller-manager deletes the Nodes a little later.
+        with contextlib.suppress(api_session.ApiError):
+            api_session.run(state, delete, repeatable=True)
 
 
 class Drainer:
@@ -108,10 +80,11 @@ class Drainer:
         self._is_control_plane = control_plane
         self.blocked_pods: dict[str, dict[str, str]] = {}
 
-    async def drain(self, api: rest.Client, names: Sequence[str]) -> None:
+    async def drain(self, api: rest.Client, names: Sequence[str], timeout: float = TIMEOUT_SECONDS) -> None:
         """Cordon all of `names`, then evict their pods and wait until those are gone.
 
-        Raises: errors.VerifyError, before anything is changed, for a control-plane node that must stay.
+        Raises: errors.VerifyError, before anything is changed, for a control-plane node that must stay,
+        and after `timeout` seconds.
         """
         nodes = [node for node in [await _get_node(api, name) for name in names] if node is not None]
         for node in nodes:
@@ -127,45 +100,67 @@ class Drainer:
             name = node["metadata"]["name"]
             self._report_progress(name, "cordoning")
             await api.patch(NODES, name, {"spec": {"unschedulable": True}})
-        try:
-            async with asyncio.TaskGroup() as group:
-                for node in nodes:
-                    name = node["metadata"]["name"]
-                    group.create_task(self._evict_node_pods(api, name), name=f"drain {name}")
-        except ExceptionGroup as failures:
-            raise failures.exceptions[0] from failures
+        # One loop serves all nodes, because a workload's last two pods can be on different ones.
+        evictor = eviction.Evictor(api, is_stranded=eviction.is_unschedulable)
+        wait, pending_names = api_session.wait_for(api, timeout, POLL), list(map(meta.name_of, nodes))
+        while pending_names := [name for name in pending_names if await self._evict_pods(api, evictor, name)]:
+            await wait.sleep("draining", error=self._timeout_error(pending_names, timeout))
 
-    async def _evict_node_pods(self, api: rest.Client, node: str) -> None:
-        evicted_uids: set[str] = set()
-        while True:
-            pods = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
-            is_unreachable = await _is_node_unreachable(api, node)
-            pods_left = [
-                pod for pod in pods if needs_eviction(pod) and not (is_unreachable and meta.is_deleting(pod))
-            ]
-            if not pods_left:
-                return
-            blocked_reasons = self.blocked_pods[node] = {}
-            for pod in pods_left:
-                if pod["metadata"]["uid"] in evicted_uids:
-                    reason = "it is still terminating"
-                elif not (reason := await _evict_pod(api, pod)):
-                    evicted_uids.add(pod["metadata"]["uid"])
-                    continue
-                blocked_reasons[f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"] = reason
-            first_reason = next((f"; {name}: {reason}" for name, reason in blocked_reasons.items()), "")
-            self._report_progress(
-                node,
-                f"draining, {len(pods_left)} pod{'' if len(pods_left) == 1 else 's'} left{first_reason}",
-            )
-            await asyncio.sleep(POLL)
+    async def _evict_pods(self, api: rest.Client, evictor: eviction.Evictor, node: str) -> bool:
+        """Evict the pods of a node that may go now, and return whether it still has any."""
+        pods = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
+        is_unreachable = await _is_node_unreachable(api, node)
+        pods_left = [
+            pod for pod in pods if needs_eviction(pod) and not (is_unreachable and meta.is_deleting(pod))
+        ]
+        blocked_reasons = self.blocked_pods[node] = {}
+        if not pods_left:
+            return False
+        replicas = await _list_replicas(api, [pod for pod in pods_left if eviction.is_ready(pod)])
+        for pod in pods_left:
+            if meta.uid_of(pod) in evictor.evicted_uids:
+                reason = "it is still terminating"
+            else:
+                reason = await evictor.evict(pod, replicas.get(eviction.workload_of(pod), [pod]))
+            if reason:
+                blocked_reasons[f"{meta.namespace_of(pod)}/{meta.name_of(pod)}"] = reason
+        first_reason = next((f"; {name}: {reason}" for name, reason in blocked_reasons.items()), "")
+        self._report_progress(
+            node, f"draining, {len(pods_left)} pod{'' if len(pods_left) == 1 else 's'} left{first_reason}"
+        )
+        return True
+
+    def _timeout_error(self, names: Sequence[str], timeout: float) -> errors.VerifyError:
+        lines = [
+            f"some pods on {', '.join(names)} were not evicted within {timeout:.0f} s and keep running there",
+            *(
+                f"{pod}: {reason}"
+                for name in names
+                for pod, reason in sorted(self.blocked_pods[name].items())
+            ),
+        ]
+        return errors.VerifyError(
+            "\n".join(lines),
+            hint="repair those workloads, or delete those pods to accept an outage, and run the command "
+            "again. The nodes stay cordoned; undo that with: kubectl uncordon",
+        )
+
+
+async def _list_replicas(api: rest.Client, pods: Sequence[Object]) -> dict[eviction.Workload, list[Object]]:
+    """Return the unfinished pods of the workloads of `pods`, on all nodes."""
+    replicas: dict[eviction.Workload, list[Object]] = {}
+    for namespace in sorted({meta.namespace_of(pod) for pod in pods if meta.controller_of(pod)}):
+        for pod in (await api.list(PODS, namespace)).items:
+            if not eviction.is_finished(pod):
+                replicas.setdefault(eviction.workload_of(pod), []).append(pod)
+    return replicas
 
 
 async def _get_node(api: rest.Client, name: str) -> Object | None:
     try:
         return await api.get(NODES, name)
     except api_errors.StatusError as error:
-        if error.code == _NOT_FOUND:
+        if api_errors.is_not_found(error):
             return None
         raise
 
@@ -181,45 +176,22 @@ def needs_eviction(pod: Object) -> bool:
     metadata = pod["metadata"]
     if _MIRROR_POD_ANNOTATION in metadata.get("annotations", {}):
         return False
-    if pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
+    if eviction.is_finished(pod):
         return False
     owners = metadata.get("ownerReferences", ())
     return not any(owner.get("controller") and owner["kind"] == "DaemonSet" for owner in owners)
 
 
-async def _evict_pod(api: rest.Client, pod: Object) -> str:
-    """Request an eviction. Return what blocks it, or an empty string."""
-    name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-    eviction: Object = {
-        "apiVersion": "policy/v1",
-        "kind": "Eviction",
-        "metadata": {"name": name, "namespace": namespace},
-    }
-    try:
-        await api.create(PODS, eviction, namespace, name=name, subresource="eviction")
-    except api_errors.StatusError as error:
-        is_blocked = error.code == _TOO_MANY_REQUESTS or any(text in error.message for text in _POD_REFUSALS)
-        if not is_blocked and error.code != _NOT_FOUND:
-            raise
-        causes = (error.details or {}).get("causes") or ()
-        message = " ".join(cause["message"] for cause in causes if cause.get("message"))
-        return "" if error.code == _NOT_FOUND else message or error.message
-    return ""
-
-
-evict_pod = _evict_pod
+_evict_pod = eviction.request_eviction
+"""A released name."""
 
 
 def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:
     """Return all Nodes as members, including unrecorded ones, or none if the API is unavailable."""
 
-    async def list_nodes() -> list[Object]:
-        async with admin_client.client(state) as api:
-            return (await api.list(NODES)).items
-
     try:
-        node_list = asyncio.run(list_nodes())
-    except (rest.Unavailable, api_errors.StatusError):
+        node_list = api_session.run(state, lambda api: api.list(NODES)).items
+    except api_session.ApiError:
         return {}
     by_name = {}
     owners = {
@@ -244,12 +216,3 @@ def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:
             own=hybrid.OUTSIDE_CLOUD_LABEL in meta.labels_of(node),
         )
     return by_name
-
-
-async def _delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
-    # Errors are ignored. In a cloud, the cloud-controller-manager deletes the Nodes a little later.
-    with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
-        async with admin_client.client(state) as api:
-            for name in names:
-                with contextlib.suppress(api_errors.StatusError):
-                    await api.delete(NODES, name)

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from control_plane.api.meta import Object
-from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER
+from kubeforge.api_session import FIELD_MANAGER
 
 Fields = dict[str, Any]
 """A FieldsV1 tree. `f:` names a field, `k:` and `v:` name a list item, and `.` is the parent itself."""

@@ -6,8 +6,8 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import CLUSTER_ROLES, SERVICES
 from control_plane.client import rest
+from kubeforge.api_session import FIELD_MANAGER
 from kubeforge.stages.builtin_objects import applying, field_ownership, manifests
-from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER
 
 _FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 _CONTROLLER = "cloud-controller-manager"

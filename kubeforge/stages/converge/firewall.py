@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
-from concurrent import futures
 from typing import Any
 
 import msgspec
 
-from kubeforge import resources
+from kubeforge import fan_out, resources
 from kubeforge.inventory import clouds, connection, members, model
 from kubeforge.inventory.features import table as features
 from kubeforge.ssh import client as ssh
@@ -158,8 +157,8 @@ def grouped_lockout_warnings(
             return [f"its own firewall rules could not be checked ({error})"]
 
     names_by_warning: dict[str, list[str]] = {}
-    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
-        for machine, warnings in zip(machines, pool.map(check, machines), strict=True):
-            for warning in warnings:
-                names_by_warning.setdefault(warning, []).append(machine.name)
+    results = fan_out.run(check, machines, limit=connection.parallel_connections(inventory))
+    for machine, warnings in zip(machines, results, strict=True):
+        for warning in warnings:
+            names_by_warning.setdefault(warning, []).append(machine.name)
     return [f"{', '.join(names)}: {warning}" for warning, names in names_by_warning.items()]

@@ -70,10 +70,7 @@ class Process:
         code, problems = self._command.wait_for_exit()
         if code == sessions.SSH_FAILED:
             raise ssh.Unreachable(self._machine, "the connection broke", "try again")
-        reason = problems.strip().rpartition("\n")[2] or f"exit code {code}"
-        raise ssh.Unreachable(
-            self._machine, f"as root: {reason}", "use ansible_user: root or allow passwordless sudo"
-        )
+        raise ssh.failure_as_root(self._machine, code, problems)
 
 
 class _IdleProcesses:

@@ -6,7 +6,6 @@ The calls contain keys, so they exist only in memory.
 from __future__ import annotations
 
 import threading
-import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -14,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, waiting
 from kubeforge.inventory import model
 from kubeforge.progress import CHANGED_PREFIX
 from kubeforge.ssh import client as ssh
@@ -151,7 +150,7 @@ class RenderedCalls:
                             event="result",
                             host=name,
                             task=pending[0].task,
-                            status="unreachable",
+                            status="failed" if isinstance(error, ssh.ScriptFailed) else "unreachable",
                             output=output,
                         )
                     )
@@ -162,10 +161,10 @@ class RenderedCalls:
         if self._is_closed:
             raise errors.ConvergeError(f"{name}: the rollout was interrupted")
         self._progress(name, call.task)
-        started_at = time.monotonic()
+        started_at = waiting.now()
         result = process.call(call.programs, params)
         status = "failed" if result.get("failed") else "changed" if result["changed"] else "ok"
-        seconds, output = time.monotonic() - started_at, {"msg": result["msg"]} if status == "failed" else {}
+        seconds, output = waiting.now() - started_at, {"msg": result["msg"]} if status == "failed" else {}
         self._report(
             events.Event(
                 event="result", host=name, task=call.task, status=status, seconds=seconds, output=output

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from concurrent import futures
 
 import msgspec
 
+from kubeforge import fan_out
 from kubeforge.inventory import connection, model
 from kubeforge.stages.converge import records, role_inputs
 from kubeforge.state import local as states
@@ -76,10 +76,8 @@ def select_machines_and_roles(
             return None
         return roles
 
-    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
-        by_machine = dict(
-            zip((machine.name for machine in machines), pool.map(roles_to_run, machines), strict=True)
-        )
+    results = fan_out.run(roles_to_run, machines, limit=connection.parallel_connections(inventory))
+    by_machine = dict(zip((machine.name for machine in machines), results, strict=True))
     names = tuple(name for name, roles in by_machine.items() if roles != frozenset())
     if None in by_machine.values():
         return Selection(names)

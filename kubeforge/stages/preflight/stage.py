@@ -5,13 +5,12 @@ from __future__ import annotations
 import shlex
 import time
 from collections.abc import Callable, Collection, Mapping
-from concurrent import futures
 from pathlib import Path
 
 import msgspec
 import paramiko
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import connection, example_addresses, members, model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.preflight import (
@@ -107,21 +106,18 @@ def gather_all_facts(
     inventory: model.Inventory, known_hosts: Path, progress: Progress
 ) -> tuple[dict[str, facts.Facts], list[ssh.Unreachable]]:
     """Return the facts of reachable machines, and the errors of the others."""
-    facts_by_name: dict[str, facts.Facts] = {}
-    unreachable_errors: list[ssh.Unreachable] = []
-    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
-        machine_by_future = {
-            pool.submit(gather_facts, machine, known_hosts, runtime_paths.paths(inventory)): machine
-            for machine in inventory.machines
-        }
-        for future in futures.as_completed(machine_by_future):
-            machine = machine_by_future[future]
-            try:
-                facts_by_name[machine.name] = future.result()
-                progress(machine.name, "answers")
-            except ssh.Unreachable as error:
-                unreachable_errors.append(error)
-    return facts_by_name, unreachable_errors
+
+    def gather(machine: model.Machine) -> facts.Facts:
+        machine_facts = gather_facts(machine, known_hosts, runtime_paths.paths(inventory))
+        progress(machine.name, "answers")
+        return machine_facts
+
+    limit = connection.parallel_connections(inventory)
+    outcomes = fan_out.outcomes(gather, inventory.machines, expected=ssh.Unreachable, limit=limit)
+    return (
+        {outcome.item.name: outcome.result() for outcome in outcomes if not outcome.error},
+        [outcome.error for outcome in outcomes if outcome.error],
+    )
 
 
 def gather_facts(machine: model.Machine, known_hosts: Path, programs: Collection[str] = ()) -> facts.Facts:

@@ -6,13 +6,12 @@ import contextlib
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
-from concurrent import futures
 from pathlib import Path
 
 import msgspec
 import paramiko
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import encryption, identity
@@ -50,8 +49,7 @@ def connect_to_machines(
             except ssh.Unreachable as error:
                 problems.append(error)
 
-        with futures.ThreadPoolExecutor(max_workers=max(1, len(addressable_machines))) as pool:
-            list(pool.map(connect, addressable_machines))
+        fan_out.run(connect, addressable_machines)
         yield sorted(connections, key=lambda connection: connection.machine.name), problems
 
 
@@ -82,13 +80,12 @@ def find_newest_revision(
         except ssh.Unreachable:
             return None
 
-    with futures.ThreadPoolExecutor(max_workers=max(1, len(connections))) as pool:
-        responses = zip(connections, pool.map(read_stored_state, connections), strict=True)
-        matching_responses = [
-            (connection, stored_state)
-            for connection, stored_state in responses
-            if stored_state and is_same_cluster(stored_state)
-        ]
+    responses = zip(connections, fan_out.run(read_stored_state, connections), strict=True)
+    matching_responses = [
+        (connection, stored_state)
+        for connection, stored_state in responses
+        if stored_state and is_same_cluster(stored_state)
+    ]
     candidates = [
         (stored_state.revision, connection)
         for connection, stored_state in matching_responses
@@ -213,13 +210,10 @@ def publish_state(
         )
     if outdated_targets:
         data = archive.pack_archive(content, passphrase)
-        with futures.ThreadPoolExecutor(max_workers=len(outdated_targets)) as pool:
-            list(
-                pool.map(
-                    lambda connection: machines.write(connection.client, connection.machine, revision, data),
-                    outdated_targets,
-                )
-            )
+        fan_out.run(
+            lambda connection: machines.write(connection.client, connection.machine, revision, data),
+            outdated_targets,
+        )
     revisions.write(state, revisions.LastSync(revision, local_digest, essential_digest))
     return revision
 

@@ -10,12 +10,12 @@ import datetime
 import re
 import shlex
 from collections.abc import Iterable, Mapping
-from concurrent import futures
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 
 from control_plane.lib.tls import certificate_files, certificates
+from kubeforge import fan_out
 from kubeforge.inventory import example_addresses, model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
@@ -60,8 +60,7 @@ def import_renewed_certificates(
                 for file, data in certificate_files.replacement_files(tree, old, new.pair).items():
                     states.write_atomic(tree / file, data)
 
-    with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.cluster))) as pool:
-        list(pool.map(import_from_machine, inventory.cluster))
+    fan_out.run(import_from_machine, inventory.cluster)
 
 
 def _stored_certificate(

@@ -11,12 +11,11 @@ import datetime
 import threading
 import uuid
 from collections.abc import Sequence
-from concurrent import futures
 from types import TracebackType
 
 import paramiko
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import sessions
@@ -175,8 +174,7 @@ class Session:
             self._lock_keepers[lock_keeper.machine.name, lock_keeper.machine.ssh_host] = lock_keeper
         # If two runs race, the one that locks the first machine wins.
         new_keepers[0].try_acquire()
-        with futures.ThreadPoolExecutor(max_workers=len(new_keepers)) as pool:
-            list(pool.map(_LockKeeper.try_acquire, new_keepers[1:]))
+        fan_out.run(_LockKeeper.try_acquire, new_keepers[1:])
         for lock_keeper in new_keepers:
             lock_keeper.start()
 

@@ -14,9 +14,9 @@ from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import DAEMON_SETS, NODES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import resources
+from kubeforge import api_session, resources
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import admin_client, manifests
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.workflows.adoption import objects
 
@@ -71,13 +71,13 @@ async def apply_adoption_changes(api: rest.Client, inventory: model.Inventory, p
 
 async def set_adopted_label(api: rest.Client, names: Sequence[str], value: str | None) -> None:
     """Set the label on nodes, or remove it with None."""
-    await admin_client.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
+    await api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
     for name in names:
         await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
 
 
 async def undo_adoption_changes(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
-    await admin_client.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
+    await api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
         await _patch_kube_proxy(api, **proxy)
     for obj in _required_rbac_objects(inventory):

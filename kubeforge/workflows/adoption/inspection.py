@@ -5,13 +5,12 @@ from __future__ import annotations
 import tempfile
 import urllib.parse
 from collections.abc import Callable, Iterator
-from concurrent import futures
 from pathlib import Path
 
 import msgspec
 
 from control_plane.api import meta
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import load, model
 from kubeforge.stages.preflight import checks, facts
 from kubeforge.stages.preflight import stage as preflight
@@ -63,8 +62,7 @@ def inspect_cluster(
         members = (
             user_inventory.machines if user_inventory else tuple(_discover_machines(first_survey, cluster))
         )
-        with futures.ThreadPoolExecutor(max_workers=32) as pool:
-            surveys = list(pool.map(survey_machine, members))
+        surveys = fan_out.run(survey_machine, members, limit=32)
         names = [meta.name_of(node) for node in cluster.nodes]
         if not any(
             {"kubelet", "kube-apiserver"} <= machine_survey.programs.keys()

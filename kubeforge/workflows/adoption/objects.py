@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import urllib.parse
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -10,13 +9,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.api import meta, resources, scheme
 from control_plane.client import rest
 from control_plane.lib.tls import certificate_files
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.config import families
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.state import local as states
 from kubeforge.workflows.adoption import machines
@@ -46,20 +43,9 @@ def call_as_admin(state: states.ClusterState, work: Callable[[rest.Client], Awai
 
     Raises: errors.VerifyError for any failure of the API.
     """
-
-    async def run_with_admin_client() -> Result:
-        async with admin_client.client(state) as api:
-            return await work(api)
-
-    try:
-        return asyncio.run(run_with_admin_client())
-    except (rest.Unavailable, TimeoutError) as error:
-        raise errors.VerifyError(
-            f"the API is unavailable: {error}",
-            hint="make it reachable from this computer, and run this again",
-        ) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(f"the API rejected a request: {error.message}") from error
+    return api_session.run(
+        state, work, hint="make sure that this computer reaches a working API, and run this again"
+    )
 
 
 def read(first: machines.Survey, scratch: states.ClusterState) -> Objects:

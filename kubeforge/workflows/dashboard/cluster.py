@@ -7,7 +7,6 @@ import contextlib
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from concurrent import futures
 from typing import Any
 
 import msgspec
@@ -18,12 +17,11 @@ from control_plane.api.resources import EVENTS, NODES, PODS
 from control_plane.client import rest
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.services.cluster_autoscaler import messages
-from kubeforge import errors, terminal
+from kubeforge import api_session, errors, terminal, waiting
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
 from kubeforge.operations.membership import removal_plan
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import alerts, pending, rows
@@ -73,7 +71,7 @@ class Cluster:
         """Runs until cancelled."""
         filters = pending.PendingReasonsClient(self._state.super_admin_kubeconfig)
         try:
-            async with admin_client.client(self._state) as api:
+            async with api_session.connect(self._state, api_session.Patience.BRIEF) as api:
                 informers = SharedInformerFactory(api)
                 for name, resource in (("nodes", NODES), ("pods", PODS), ("events", EVENTS)):
                     informer = informers.informer(resource)
@@ -106,7 +104,7 @@ class Cluster:
     async def _run_periodically(self, seconds: float, operation: Callable[[], Awaitable[None]]) -> None:
         while True:
             await operation()
-            await asyncio.sleep(seconds)
+            await waiting.sleep(seconds)
 
     # -- polling
 
@@ -128,7 +126,7 @@ class Cluster:
             ]
             self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
         except rest.Unavailable as error:
-            problem = f"The API is unavailable: {admin_client.failure_reason(error)}"
+            problem = f"The API is unavailable: {api_session.failure_reason(error)}"
         except api_errors.StatusError as error:
             problem = f"The API returns an error: {error.message}"
         if problem != self._api_error:
@@ -159,19 +157,13 @@ class Cluster:
 
     async def _poll_machines(self) -> None:
         """Ask all machines over SSH, as `kubeforge status` does."""
-        loop = asyncio.get_running_loop()
         try:
             connected_inventory = provisioning.with_connections(self._inventory, self._state)
         except errors.KubeforgeError:
             return
-        with futures.ThreadPoolExecutor(max_workers=min(16, len(connected_inventory.machines))) as pool:
-            in_flight = {
-                machine.name: loop.run_in_executor(
-                    pool, machine_status.read, connected_inventory, machine, self._state
-                )
-                for machine in connected_inventory.machines
-            }
-            statuses = {name: await future for name, future in in_flight.items()}
+        statuses = await asyncio.to_thread(
+            machine_status.read_all, connected_inventory, self._state, limit=16
+        )
         self._machine_rows = {
             name: {
                 "problem": reported_status.problem,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Iterable, Iterator
-from concurrent import futures
 
 from control_plane.lib.tls import certificate_files
+from kubeforge import fan_out
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
@@ -31,14 +31,8 @@ def find_expiring_certificates(
         if certificate.needs_renewal(now, renew_before)
     ]
     connected_inventory = provisioning.with_connections(inventory, state)
-    with futures.ThreadPoolExecutor(max_workers=min(64, len(connected_inventory.machines))) as pool:
-        expiries = [
-            expiry
-            for machine_expiries in pool.map(
-                lambda member: _read_expiries(member, state), connected_inventory.machines
-            )
-            for expiry in machine_expiries
-        ]
+    by_machine = fan_out.run(lambda member: _read_expiries(member, state), connected_inventory.machines)
+    expiries = [expiry for machine_expiries in by_machine for expiry in machine_expiries]
     unrenewed_certs, cas = find_overdue_certificates(expiries, now, renew_before)
     return to_renew + unrenewed_certs, cas
 

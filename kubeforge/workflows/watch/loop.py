@@ -9,14 +9,13 @@ from __future__ import annotations
 import contextlib
 import datetime
 import hashlib
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
 from control_plane.services.cluster_autoscaler import messages
-from kubeforge import errors, progress
+from kubeforge import errors, progress, waiting
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes, setting_warnings
 from kubeforge.operations.membership import stage as membership
@@ -70,7 +69,7 @@ class Watch:
         say: Callable[[str], None],
         *,
         report: bool = False,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = waiting.now,
     ) -> None:
         self._load_inventory = load
         self._open_context = working
@@ -100,7 +99,7 @@ class Watch:
             self.reconcile_once()
             inventory = self._source.last_valid
             settings = inventory.settings.watch if inventory else WatchSettings()
-            time.sleep(settings.scan_interval.total_seconds())
+            waiting.sleep_sync(settings.scan_interval.total_seconds())
 
     def reconcile_once(self) -> None:
         """Run one iteration."""

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
 
-from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import NODES
-from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session
 from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
 from kubeforge.operations.membership import removal_plan
@@ -17,7 +14,6 @@ from kubeforge.operations.upgrade import draining as emptied
 from kubeforge.progress import SilentReporter
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import external_cni
 from kubeforge.stages.verify import stage as verify
@@ -39,32 +35,18 @@ def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[
 
     Raises: errors.VerifyError when the API does not answer.
     """
-
-    async def query_node_health() -> dict[str, bool]:
-        async with admin_client.client(state) as api, asyncio.timeout(_TIMEOUT_SECONDS):
-            nodes = (await api.list(NODES)).items
-            return {meta.name_of(node): is_node_healthy(settings, node) for node in nodes}
-
-    try:
-        return asyncio.run(query_node_health())
-    except TimeoutError as error:
-        raise errors.VerifyError(f"the API did not respond within {_TIMEOUT_SECONDS:.0f} s") from error
-    except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {admin_client.failure_reason(error)}") from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(f"the API returns an error: {error.message}") from error
+    nodes = api_session.run(
+        state, lambda api: api.list(NODES), patience=api_session.Patience.BRIEF, timeout=_TIMEOUT_SECONDS
+    )
+    return {meta.name_of(node): is_node_healthy(settings, node) for node in nodes.items}
 
 
 def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
     """Uncordon the nodes of a failed scale-down, and return whether that succeeded."""
 
-    async def uncordon_nodes() -> None:
-        async with asyncio.timeout(_TIMEOUT_SECONDS):
-            await emptied.uncordon(state, names)
-
     try:
-        asyncio.run(uncordon_nodes())
-    except (TimeoutError, rest.Unavailable, api_errors.StatusError):
+        api_session.run(state, lambda api: emptied.uncordon_nodes(api, names), timeout=_TIMEOUT_SECONDS)
+    except api_session.ApiError:
         return False
     return True
 

@@ -21,6 +21,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from control_plane.api.resources import NAMESPACES
+from kubeforge import api_session
 from kubeforge.config import schema
 from kubeforge.operations import service_health
 from kubeforge.operations.upgrade import probes
@@ -68,7 +69,7 @@ def restart(launcher: Launcher, server: RunningServer, **flags: str) -> RunningS
 def test_existing_token_is_accepted_only_while_its_issuer_and_audience_stay(launcher: Launcher) -> None:
     server = launcher()
     server.admin.post("/api/v1/namespaces/kube-node-lease/serviceaccounts", {"metadata": {"name": "default"}})
-    request = functions.Request(token=probes.call_api(admin_state(server), probes.issue_token))
+    request = functions.Request(token=api_session.run(admin_state(server), probes.issue_token))
     server = restart(launcher, server, service_account_issuer=f"https://new.example,{ISSUER}")
     assert failures(server, request) == {}
     for flags in ({"service_account_issuer": "https://new.example"}, {"api_audiences": "new"}):
@@ -100,7 +101,7 @@ def test_probe_finds_missing_api_and_admission_plugin(
     monkeypatch.setattr(probes, "DEADLINE", 0.0)
     server = launcher()
     state = admin_state(server)
-    probe = probes.call_api(state, lambda api: probes.start_servers(api, SETTINGS, {"local": "w1"}, 1.0))
+    probe = api_session.run(state, lambda api: probes.start_servers(api, SETTINGS, {"local": "w1"}, 1.0))
     assert probe.node_port
     # No kubelet runs the pod, and nothing routes its cluster IP.
     request = functions.Request(probe=probe, skip=("api-to-pod", "logs-and-exec", "aggregated-apis"))
@@ -109,8 +110,8 @@ def test_probe_finds_missing_api_and_admission_plugin(
         launcher, server, runtime_config="batch/v1=false", disable_admission_plugins="ServiceAccount"
     )
     assert failures(server, request).keys() == {"pod-admission", "apis:batch/v1"}
-    probes.call_api(state, machine_paths.delete_rollout_namespaces)
-    namespaces = probes.call_api(state, lambda api: api.list(NAMESPACES)).items
+    api_session.run(state, machine_paths.delete_rollout_namespaces)
+    namespaces = api_session.run(state, lambda api: api.list(NAMESPACES)).items
     deleted = [item["metadata"]["name"] for item in namespaces if item["metadata"].get("deletionTimestamp")]
     assert deleted == [probe.namespace]
 
@@ -159,7 +160,7 @@ def test_controller_checks_name_the_work_that_is_not_done(
 
     def problems(seconds: float) -> set[str]:
         monkeypatch.setattr(probes, "DEADLINE", seconds)
-        results = probes.call_api(state, lambda api: probes.check_controllers(api, SETTINGS, 1.0))
+        results = api_session.run(state, lambda api: probes.check_controllers(api, SETTINGS, 1.0))
         return set(results.values()) - {""}
 
     assert problems(0) == {"a new namespace gets no service account"}

@@ -16,7 +16,7 @@ import pytest
 from control_plane.api import node_credentials
 from control_plane.api.errors import StatusError
 from control_plane.api.resources import CONFIG_MAPS, NODES
-from kubeforge import errors, progress
+from kubeforge import api_session, errors, progress
 from kubeforge.cli import main
 from kubeforge.inventory import members
 from kubeforge.operations import cluster_status
@@ -54,7 +54,7 @@ def register_nodes(cluster):
             status = {"conditions": [{"type": "Ready", "status": "True"}]}
             await api.create(NODES, {"metadata": {"name": name}, "spec": {"podCIDR": cidr}, "status": status})
 
-    probes.call_api(cluster.state, create)
+    api_session.run(cluster.state, create)
 
 
 def run_commands(cluster):

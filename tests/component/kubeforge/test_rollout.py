@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.resources import NODES, PODS, SERVICE_ACCOUNTS
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.inventory import load, model
 from kubeforge.operations import service_health
 from kubeforge.operations.upgrade import canary, draining, rollout, unfinished
@@ -106,9 +106,9 @@ def test_uncordon_reports_an_api_server_that_stays_down(
     launcher: Any,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(draining, "API_OUTAGE_SECONDS", 0.5)
+    monkeypatch.setitem(api_session.RETRY_SECONDS, api_session.Patience.LONG, 0.5)
     launcher.servers[-1].stop()
-    with pytest.raises(errors.VerifyError, match="the API is unavailable") as raised:
+    with pytest.raises(errors.VerifyError, match=r"the API at .* is unavailable") as raised:
         draining.uncordon_drained_nodes(operator.state)
     assert raised.value.hint == "drained nodes stay cordoned until you run the command again"
 

@@ -16,12 +16,12 @@ import pytest
 from control_plane.api import meta
 from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS, SECRETS, SERVICE_CIDRS, SERVICES
 from control_plane.client.rest import Client
-from kubeforge import progress
+from kubeforge import api_session, progress
 from kubeforge.config import families
 from kubeforge.inventory import members
 from kubeforge.operations import credential_renewal
 from kubeforge.operations.migration import node_by_node, pod_cidr_calico, pod_restarts, service_moves
-from kubeforge.stages.builtin_objects import admin_client, drain, node_labeling
+from kubeforge.stages.builtin_objects import drain, node_labeling
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import rows
 from tests.component.kubeforge.two_nodes import api, make_pod  # noqa: F401  (fixture)
@@ -109,7 +109,7 @@ async def test_node_cannot_aim_its_removal_at_another_machine(
 ) -> None:
     victim = members.Member(name="cp1", address="192.0.2.1", groups=(), roles=(), host="192.0.2.1")
     monkeypatch.setattr(members, "read", lambda state: {"cp1": victim})
-    monkeypatch.setattr(admin_client, "client", lambda state: Client(api.config))
+    monkeypatch.setattr(api_session, "connect", lambda *_: api_session.Client(api.config))
     for name, address in (("w1", victim.address), ("w2", "192.0.2.2")):
         status = {"addresses": [{"type": "InternalIP", "address": address}]}
         await api.patch(NODES, name, {"status": status}, subresource="status")

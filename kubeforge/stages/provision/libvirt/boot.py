@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-
+from kubeforge import waiting
 from kubeforge.inventory import ssh_options
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.libvirt import documents
@@ -31,7 +30,7 @@ def wait(hypervisor: Hypervisor, machine: interface.Machine, *, first: bool, kvm
         *ssh_options.identity_file_args(str(machine.ssh_key)),
     ]
     ssh.append(f"{machine.ssh_user}@{machine.address}")
-    deadline = time.monotonic() + TIMEOUT[kvm]
+    timeout = waiting.ProgressTimeout(TIMEOUT[kvm], _POLL_SECONDS)
     while True:
         try:
             command.run([*ssh, _FIRST_BOOT_WAIT_COMMAND if first else "true"], stdin=b"")
@@ -42,12 +41,13 @@ def wait(hypervisor: Hypervisor, machine: interface.Machine, *, first: bool, kvm
             if not state.startswith("running"):
                 problem = f"the VM stopped while it was booting, and is now {state}"
                 break
-            if time.monotonic() > deadline:
+            try:
+                timeout.sleep_sync(error.problem)
+            except waiting.TimedOut:
                 problem = f"the VM was not ready after {TIMEOUT[kvm]} s: {error.problem}"
                 if first:  # so that the next run recreates it, with corrected settings
                     hypervisor.run_domain_command("destroy", machine.name)
                 break
-            time.sleep(_POLL_SECONDS)
         else:
             return
     raise interface.ProvisionError(

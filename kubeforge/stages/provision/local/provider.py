@@ -7,14 +7,14 @@ Source: the invariants in `kubeforge.stages.provision.interface`.
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import socket
-import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent import futures
 from pathlib import Path
 from typing import TypeVar
 
+from kubeforge import fan_out, waiting
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import (
     apt_sources,
@@ -274,24 +274,19 @@ def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
 
     Raises: interface.ProvisionError after SSH_TIMEOUT.
     """
-    deadline = time.monotonic() + SSH_TIMEOUT
-    while time.monotonic() < deadline:
-        try:
-            with socket.create_connection((address, port), timeout=1) as connection:
-                if connection.recv(4) == b"SSH-":
-                    return
-        except OSError:
-            pass  # retry until the deadline
-        time.sleep(SSH_POLL)
-    raise interface.ProvisionError(
+    wait = waiting.ProgressTimeout(SSH_TIMEOUT, SSH_POLL)
+    error = interface.ProvisionError(
         f"SSH on {address} did not respond within {SSH_TIMEOUT:.0f} s",
         machine=machine,
         hint=f"check `podman ps --all` and `podman logs` for {machine}",
     )
+    while True:
+        with contextlib.suppress(OSError), socket.create_connection((address, port), timeout=1) as connection:
+            if connection.recv(4) == b"SSH-":
+                return
+        wait.sleep_sync("waiting for SSH", error=error)
 
 
 def run_in_parallel(function: Callable[[Item], None], items: Iterable[Item]) -> None:
     """Call the function for up to 16 items at a time. All calls finish before the first failure is raised."""
-    with futures.ThreadPoolExecutor(max_workers=16) as pool:
-        for result in [pool.submit(function, item) for item in items]:
-            result.result()
+    fan_out.run(function, items, limit=16)

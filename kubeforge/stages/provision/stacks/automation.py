@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import secrets
 import socket
-import time
 import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from kubeforge import waiting
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import error_hints, interrupted_runs, state_checks
 from kubeforge.state import local as states
@@ -413,14 +413,13 @@ def _wait_for_exit(pid: int) -> None:
 
     Raises: interface.ProvisionError on timeout.
     """
-    deadline = time.monotonic() + ENDING
+    wait = waiting.ProgressTimeout(ENDING, 1)
+    error = interface.ProvisionError(
+        f"the Pulumi engine of another run, process {pid}, is still using this stack",
+        hint=f"wait for it, or stop it with: kill {pid}",
+    )
     while _is_engine(pid):
-        if time.monotonic() > deadline:
-            raise interface.ProvisionError(
-                f"the Pulumi engine of another run, process {pid}, is still using this stack",
-                hint=f"wait for it, or stop it with: kill {pid}",
-            )
-        time.sleep(1)
+        wait.sleep_sync("waiting for another run's Pulumi engine", error=error)
 
 
 def _is_engine(pid: int) -> bool:

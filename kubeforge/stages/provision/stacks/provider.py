@@ -6,13 +6,12 @@ import importlib.util
 import shlex
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Sequence
-from concurrent import futures
 
 import msgspec
 
 import kubeforge.pulumi
+from kubeforge import fan_out, waiting
 from kubeforge.config import cloud, cloud_layout, providers
 from kubeforge.inventory import bastion as inventory_bastion
 from kubeforge.inventory import clouds, ssh_options
@@ -384,9 +383,7 @@ class StackProvider:
             progress(machine.name, "running")
 
         for group in (first_machines, remaining_machines):
-            with futures.ThreadPoolExecutor(max_workers=16) as pool:
-                for future in [pool.submit(wait_for_machine, machine) for machine in group]:
-                    future.result()
+            fan_out.run(wait_for_machine, group, limit=16)
 
 
 def wait_for_login(arguments: Sequence[str], machine: str) -> None:
@@ -408,9 +405,8 @@ def wait_for_login(arguments: Sequence[str], machine: str) -> None:
         *arguments,
         CLOUD_INIT_WAIT_COMMAND,
     ]
-    deadline = time.monotonic() + SSH_TIMEOUT
-    last_error = ""
-    while time.monotonic() < deadline:
+    wait = waiting.ProgressTimeout(SSH_TIMEOUT, SSH_POLL)
+    while True:
         try:
             result = subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, timeout=60, check=False
@@ -421,9 +417,9 @@ def wait_for_login(arguments: Sequence[str], machine: str) -> None:
             if result.returncode == 0:
                 return
             last_error = (result.stderr.decode(errors="replace").strip().splitlines() or [""])[-1]
-        time.sleep(SSH_POLL)
-    raise interface.ProvisionError(
-        f"SSH login failed for {SSH_TIMEOUT:.0f} s: {last_error}",
-        machine=machine,
-        hint="check that cloud.access.ssh_from includes the address that you connect from",
-    )
+        error = interface.ProvisionError(
+            f"SSH login failed for {SSH_TIMEOUT:.0f} s: {last_error}",
+            machine=machine,
+            hint="check that cloud.access.ssh_from includes the address that you connect from",
+        )
+        wait.sleep_sync(last_error, error=error)

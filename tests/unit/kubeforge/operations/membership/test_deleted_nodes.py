@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,6 @@ from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
 from kubeforge.inventory import load, members
 from kubeforge.operations.membership import deleted_nodes
-from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 from tests.support.ssh_server import SshServer
 from tests.unit.control_plane.client.fake_server import FakeServer
@@ -81,11 +80,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
     (tmp_path / "systemctl").chmod(0o755)
     (tmp_path / "active").touch()
 
-    @contextlib.asynccontextmanager
-    async def client(_: object) -> AsyncIterator[Cluster]:
-        yield created
-
-    monkeypatch.setattr(admin_client, "client", client)
+    monkeypatch.setattr(api_session, "session", lambda *_, **__: contextlib.nullcontext(created))
     with contextlib.closing(SshServer({"PATH": f"{tmp_path}:/usr/bin:/bin"})) as server:
         created = Cluster(tmp_path, server.port)
         yield created

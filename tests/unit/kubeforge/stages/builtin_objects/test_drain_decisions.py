@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 from types import SimpleNamespace
 
 import pytest
 
 from control_plane.api.errors import StatusError
-from control_plane.api.resources import NODES, PODS
+from control_plane.api.resources import NODES, PODS, REPLICA_SETS
+from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Unavailable
 from kubeforge import errors
 from kubeforge.inventory import members
-from kubeforge.stages.builtin_objects import admin_client, drain
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.state import local as states
 from tests.support import builders
+from tests.support.virtual_time import VirtualClock
 from tests.unit.control_plane.controller_manager.world import World
 
 INVENTORY = SimpleNamespace(api_url="https://api.example")
@@ -23,9 +24,17 @@ INVENTORY = SimpleNamespace(api_url="https://api.example")
 class Server(World):
     """Evictions get `responses` in turn. Without one left, the pod goes."""
 
+    config, uncertain_write = ClientConfig(server="https://127.0.0.1:1"), None
+
     def __init__(self):
         super().__init__()
         self.responses, self.evicted, self.progress = [], [], []
+
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        pass
 
     async def create(self, resource, obj, namespace="", *, name, subresource):
         self.evicted.append(name)
@@ -52,8 +61,8 @@ class Server(World):
 def server(monkeypatch):
     server = Server()
     server.add_node("w1")
-    monkeypatch.setattr(admin_client, "client", lambda _: contextlib.nullcontext(server))
-    monkeypatch.setattr(drain, "POLL", 0)
+    monkeypatch.setattr(api_session, "connect", lambda *_: server)
+    monkeypatch.setattr(waiting, "clock", VirtualClock())
     return server
 
 
@@ -128,9 +137,8 @@ def test_all_pods_of_a_node_are_evicted_at_once(server, state):
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (StatusError(403, "", "denied"), "draining w1: denied"),
-        (Unavailable("refused"), "is unavailable, so w1 cannot be drained"),
-        (TimeoutError(), "some pods on w1 were not evicted"),
+        (StatusError(403, "", "denied"), "draining w1: the API rejected a request: denied"),
+        (Unavailable("refused"), "draining w1: the API at .* is unavailable: refused"),
     ],
 )
 def test_other_errors_stop_the_drain(server, state, error, message):
@@ -138,6 +146,47 @@ def test_other_errors_stop_the_drain(server, state, error, message):
     server.responses = [error]
     with pytest.raises(errors.VerifyError, match=message):
         drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+
+
+def add_replicas(server, nodes, *, desired=2):
+    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "controller": True}
+    server.store(
+        REPLICA_SETS, {"metadata": {"name": "web", "namespace": "ns"}, "spec": {"replicas": desired}}
+    )
+    owner["uid"] = server.find(REPLICA_SETS, "web", "ns")["metadata"].setdefault("uid", "web")
+    for name, node in nodes.items():
+        metadata = {"name": name, "namespace": "ns", "uid": name, "ownerReferences": [owner]}
+        condition = (
+            {"type": "Ready", "status": "True"} if node else {"type": "PodScheduled", "status": "False"}
+        )
+        server.store(
+            PODS, {"metadata": metadata, "spec": {"nodeName": node}, "status": {"conditions": [condition]}}
+        )
+
+
+@pytest.mark.parametrize("second_node", ["w1", "w2"])
+def test_drain_keeps_the_last_ready_pod_of_a_workload_without_a_pdb(server, state, second_node):
+    server.add_node("w2")
+    add_replicas(server, {"a": "w1", "b": second_node})
+    with pytest.raises(
+        errors.VerifyError, match=r"within 5 s.*\nns/b: it is the last ready pod of ReplicaSet web"
+    ):
+        drain.drain_nodes(INVENTORY, state, ["w1", "w2"], server.report, timeout=5)
+    assert server.evicted == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "desired"),
+    [
+        pytest.param({"a": "w1"}, 1, id="single-replica"),
+        pytest.param({"a": "w1", "b": "w2"}, 2, id="ready-elsewhere"),
+        pytest.param({"a": "w1", "b": ""}, 2, id="no-other-node"),
+    ],
+)
+def test_drain_evicts_a_pod_when_waiting_would_not_help(server, state, nodes, desired):
+    add_replicas(server, nodes, desired=desired)
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert server.evicted == ["a"]
 
 
 def test_control_plane_node_is_drained_only_on_request(server, state):
