@@ -21,7 +21,7 @@ import enum
 import re
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from http import HTTPStatus
 from typing import Any, TypeVar
 
@@ -160,9 +160,16 @@ async def session(
 ) -> AsyncIterator[Client]:
     """Like `run`, for code that is already in an event loop."""
     client = connect(target, patience)
-    try:
+    with explaining_errors(client, doing, hint):
         async with client:
             yield client
+
+
+@contextlib.contextmanager
+def explaining_errors(client: Client | None = None, doing: str = "", hint: str = _HINT) -> Iterator[None]:
+    """Turn the failures of requests into `ApiError`."""
+    try:
+        yield
     except (*FAILURES, TimeoutError) as error:
         raise _explain(client, error, doing, hint) from error
 
@@ -297,15 +304,16 @@ def _uncertain_request(api: Client, error: Exception) -> str:
     return api.uncertain_write[1] if api.uncertain_write and api.uncertain_write[0] is error else ""
 
 
-def _explain(api: Client, error: Exception, doing: str, hint: str) -> ApiError:
+def _explain(api: Client | None, error: Exception, doing: str, hint: str) -> ApiError:
     status = error if isinstance(error, api_errors.StatusError) else None
     reason = failure_reason(error)
+    subject = f"the API at {api.config.server}" if api else "the API"
     if status:
         message = f"the API rejected a request: {status.message}"
     elif isinstance(error, TimeoutError) and error.args:
-        message = f"the API at {api.config.server} did not become ready: {reason}"
+        message = f"{subject} did not become ready: {reason}"
     else:
-        message = f"the API at {api.config.server} is unavailable: {reason}"
-    if request := _uncertain_request(api, error):
+        message = f"{subject} is unavailable: {reason}"
+    if api and (request := _uncertain_request(api, error)):
         message += f"; it is unknown whether {request} was applied"
     return ApiError(f"{doing}: {message}" if doing else message, reason, status, hint)

@@ -17,8 +17,7 @@ from typing import IO
 
 import msgspec
 
-from kubeforge import errors
-from kubeforge.stages.bundle import cache
+from kubeforge import errors, paths
 
 _STOP_SECONDS = 10.0
 
@@ -115,7 +114,7 @@ def process_environment() -> dict[str, str]:
     """
     env = dict(os.environ)
     if env.pop("PYTHONDONTWRITEBYTECODE", ""):
-        env.setdefault("PYTHONPYCACHEPREFIX", str(cache.default_root() / "bytecode"))
+        env.setdefault("PYTHONPYCACHEPREFIX", str(paths.cache_root() / "bytecode"))
     return env
 
 

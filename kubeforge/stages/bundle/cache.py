@@ -15,10 +15,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from kubeforge import paths
 
-def default_root() -> Path:
-    base_dir = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
-    return Path(base_dir) / "kubeforge"
+default_root = paths.cache_root
 
 
 def digest(value: Any) -> str:

@@ -1,3 +1,6 @@
+import re
+from pathlib import Path
+
 import pytest
 
 from control_plane.api.errors import StatusError
@@ -132,3 +135,10 @@ def test_lasting_outage_is_reported_when_the_patience_ends(failing, patience, fa
     with pytest.raises(api_session.ApiError):
         api_session.run(SERVER, SAFE["list"], patience=patience)
     assert seconds <= waiting.now() < seconds * 1.5
+
+
+def test_only_the_session_creates_rest_clients():
+    """Ruff cannot ban the class, because annotations name it. Development clusters have no installer."""
+    root = Path(api_session.__file__).parent
+    files = [path for path in root.rglob("*.py") if path.parent != root / "dev/check"]
+    assert [path for path in files if re.search(r"\brest\.Client\(", path.read_text())] == []

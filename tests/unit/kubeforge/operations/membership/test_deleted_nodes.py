@@ -13,6 +13,7 @@ import yaml
 from control_plane.api import errors as api_errors
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
+from kubeforge import api_session
 from kubeforge.inventory import load, members
 from kubeforge.operations.membership import deleted_nodes
 from kubeforge.state import local as states

@@ -10,7 +10,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.resources import NODES, PODS, REPLICA_SETS
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Unavailable
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import members
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.state import local as states
