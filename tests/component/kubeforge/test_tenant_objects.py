@@ -78,7 +78,7 @@ async def test_pod_with_two_pdbs_does_not_keep_others_from_being_evicted(api: Cl
     for name in ("one", "two"):
         spec = {"minAvailable": 0, "selector": {"matchLabels": {"app": "a"}}}
         await api.create(POD_DISRUPTION_BUDGETS, {"metadata": {"name": name}, "spec": spec}, "default")
-    _, reasons = await pod_restarts._Replacement(api, bool, lambda pod: False, False).advance()
+    _, reasons = await pod_restarts._Replacement(api, bool, lambda pod: False, False, None).advance()
     assert "more than one PodDisruptionBudget" in reasons[0]
     assert meta.is_deleting(await api.get(PODS, "b", "default"))
 

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
+from control_plane.client.config import ClientConfig
+from kubeforge import api_session
 from kubeforge.inventory import load
 from kubeforge.operations import cluster_status
 from kubeforge.stages.verify import stage as verify
@@ -57,6 +59,7 @@ def status(site: Path, patch: pytest.MonkeyPatch, progress: record.Record, *node
         )
 
     patch.setattr(cluster_status, "_ask", ask)
+    patch.setattr(api_session, "connect", lambda *_: api_session.Client(ClientConfig(server="")))
     state = states.ClusterState(states.make_dir(site / "state"))
     record.write(state, progress)
     now = datetime.datetime.now(datetime.UTC)

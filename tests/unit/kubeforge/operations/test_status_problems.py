@@ -10,6 +10,8 @@ import pytest
 
 from control_plane.api.errors import StatusError
 from control_plane.client import rest
+from control_plane.client.config import ClientConfig
+from kubeforge import api_session
 from kubeforge.inventory import load
 from kubeforge.operations import cluster_status, machine_status, service_health
 from kubeforge.operations.backup import etcd_health
@@ -58,6 +60,7 @@ class Cluster:
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster(tmp_path)
     monkeypatch.setattr(cluster_status, "_ask", cluster.ask)
+    monkeypatch.setattr(api_session, "connect", lambda *_: api_session.Client(ClientConfig(server="")))
     monkeypatch.setattr(machine_status, "read", lambda _, machine, __: cluster.machines[machine.name])
     monkeypatch.setattr(service_health, "read", lambda _, machine, __: cluster.services[machine.name])
     return cluster

@@ -43,6 +43,12 @@ class Server(World):
         elif error := self.responses.pop(0):
             raise error
 
+    async def list(self, resource, namespace="", *, field_selector="", **options):
+        result = await super().list(resource, namespace, **options)
+        if node := field_selector.removeprefix("spec.nodeName="):
+            result.items[:] = [pod for pod in result.items if pod["spec"].get("nodeName", "w1") == node]
+        return result
+
     def add_node(self, name, ready=None, labels=None, address=""):
         status = {
             "conditions": [{"type": "Ready", "status": ready}] if ready else [],
@@ -75,7 +81,8 @@ def state(tmp_path):
 
 
 def owned_by(kind, controller):
-    return {"metadata": {"ownerReferences": [{"kind": kind, "controller": controller}]}}
+    owner = {"apiVersion": "apps/v1", "kind": kind, "name": "owner", "uid": "1", "controller": controller}
+    return {"metadata": {"ownerReferences": [owner]}}
 
 
 @pytest.mark.parametrize(
