@@ -85,6 +85,8 @@ class RequestContext(msgspec.Struct, kw_only=True):
     deadline: float = 0.0
     dry_run: bool = False
     field_manager: str = ""
+    #: Whether the write may change immutable addresses; see ``api.address_reassignment``.
+    reassigns_addresses: bool = False
     #: Bytes that the client sent.
     body_size: int = 0
     #: Whether the result of an update has to be checked against the nesting limit.

@@ -325,12 +325,13 @@ class Client:
         *,
         name: str = "",
         subresource: str = "",
+        params: Parameters | None = None,
     ) -> ObjectT:
         """Creates an object, or posts to a subresource such as ``pods/<name>/binding``."""
         path = resource.path(namespace or namespace_of(obj), name, subresource)
         if not subresource:  # Custom resources require apiVersion and kind.
             obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
-        return await self._request_json("POST", path, None, obj)
+        return await self._request_json("POST", path, params, obj)
 
     async def update(
         self,
@@ -339,9 +340,10 @@ class Client:
         *,
         subresource: str = "",
         namespace: str = "",
+        params: Parameters | None = None,
     ) -> ObjectT:
         path = resource.path(namespace or namespace_of(obj), name_of(obj), subresource)
-        return await self._request_json("PUT", path, None, obj)
+        return await self._request_json("PUT", path, params, obj)
 
     async def update_status(self, resource: GroupVersionResource, obj: Mapping[str, Any]) -> ObjectT:
         return await self.update(resource, obj, subresource="status")

@@ -16,6 +16,7 @@ from kubeforge.inventory import clouds, hybrid, model
 from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.membership import stage as membership
+from kubeforge.operations.migration import network_plugin
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
 from kubeforge.stages.converge import ansible
@@ -205,7 +206,7 @@ def _clean(
     problems = [f"{name}: {problem}" for name, problem in ownership_errors.items() if problem]
     if problems:
         raise errors.MachineError(problems, hint="nothing was removed")
-    converge.write_ansible_inventory(inventory, state, {})
+    converge.write_ansible_inventory(network_plugin.with_both_plugins(inventory, facts_by_name), state, {})
     arguments: tuple[str, ...] = ("--limit", ",".join(machine.name for machine in machines))
     holders = [
         machine

@@ -102,7 +102,8 @@ def restore(
             common.exit_declined("nothing was replaced")
         with common.working(cluster_inventory, state, "restore") as active_session:
             # Without its datastore, a cluster cannot finish a migration first.
-            cluster_inventory = schedule.current_inventory(migration_record.read(state), cluster_inventory)
+            unfinished, wanted = migration_record.read(state), cluster_inventory
+            cluster_inventory = schedule.current_inventory(unfinished, wanted)
             view = common.create_reporter()
             try:
                 if _needs_installation(cluster_inventory, state):
@@ -123,6 +124,9 @@ def restore(
                 )
                 for warning in adaptation.notes:
                     view.note(f"warning: {warning}")
+                if unfinished:
+                    migration_record.write(state, schedule.rewind(unfinished, wanted))
+                    view.note(f"warning: {migration_record.describe(state)}")
                 datastore.restore_datastore(
                     cluster_inventory, state, saved_backup.backup.data, adaptation.changes, view.step
                 )

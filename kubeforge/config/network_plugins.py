@@ -19,6 +19,8 @@ from kubeforge.config import addons, pod_network, schema
 
 BUILT_IN = "kubeforge"
 NONE = "none"
+NODE_LABEL = "kubeforge.io/network-plugin"
+"""Names a node's plugin while the cluster changes it."""
 SETTING = "network.plugin"
 INTERCHANGEABLE = (BUILT_IN, "flannel", "calico")
 """The plugins between which a running cluster can change."""

@@ -1,12 +1,14 @@
 """Runs `up`, in several steps if an address, a CIDR or the CNI plugin changes.
 
 The preflight checks find such a change. The rest of the inventory is applied first, with the old values.
-Then comes a backup, and each step is recorded in the cluster before it starts.
+Each step is recorded in the cluster before it starts. There is a backup before and after each change.
 """
 
 from __future__ import annotations
 
+import datetime
 import enum
+import itertools
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -134,15 +136,20 @@ def _prepare(
         lambda: schedule.with_old_values(load(), changes),
         pipeline.STAGES,
     )
-    directory = states.make_dir(state.backups_dir)
-    backup = directory / f"before-migration-{context.now:%Y%m%d-%H%M%S}.db"
-    datastore.save(outcome.inventory, state, backup, reporter.step)
-    # The one before is kept, because this migration may be the way back from it.
-    for old_backup in sorted(directory.glob("before-migration-*.db"))[:-2]:
-        old_backup.unlink()
-    reporter.note(f"Backup from before the change: {backup}")
+    _back_up(context, outcome.inventory, "before")
     # Replacing a cloud's control plane changes its machines.
     return load() if inventory.cloud_provider not in ("", "metal") else inventory
+
+
+def _back_up(context: pipeline.Context, inventory: model.Inventory, when: str) -> None:
+    """Save a backup from `when` the change. `inventory` has connection details."""
+    directory = states.make_dir(context.state.backups_dir)
+    backup = directory / f"{when}-migration-{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}.db"
+    datastore.save(inventory, context.state, backup, context.reporter.step)
+    # The one before is kept, because this migration may be the way back from it.
+    for old_backup in sorted(directory.glob(f"{when}-migration-*.db"))[:-2]:
+        old_backup.unlink()
+    context.reporter.note(f"Backup from {when} the change: {backup}")
 
 
 def _run_steps(
@@ -158,11 +165,18 @@ def _run_steps(
         if context.held:
             context.held.publish(wanted.settings.name, new=False)
 
-    for scheduled in steps:
+    def back_up(scheduled: schedule.ScheduledStep, when: str) -> None:
+        _back_up(context, provisioning.with_connections(scheduled.inventory(wanted), context.state), when)
+
+    for scheduled, following in itertools.zip_longest(steps, steps[1:]):
         context.reporter.note(str(scheduled))
         save(scheduled.record)
         _run_step(context, scheduled.inventory(wanted), scheduled)
+        # Backups come before the next record, so that an interrupted run cannot skip one.
+        if scheduled.number < scheduled.total and following.step.needs_backup:
+            back_up(scheduled, "during")
         if scheduled.number == scheduled.total:
+            back_up(scheduled, "after")
             follow_ups.extend(kinds.KINDS[scheduled.change.kind].follow_ups(scheduled.change, wanted))
     save(None)
 

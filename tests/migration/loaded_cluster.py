@@ -1,7 +1,7 @@
 """An HA cluster under load, whose settings a test changes.
 
 The load is a client pod that calls a Service with two replicas by name, a pod that a NetworkPolicy keeps
-out, a StatefulSet with a local PVC, and writes to the API.
+out, a StatefulSet with a local PVC, and writes to the API. See also `hostile_workloads`.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from tests.e2e.cluster import (
     workload,
 )
 from tests.e2e.traffic import Traffic
+from tests.migration import hostile_workloads
 
 PREFIX = "10.89.0"
 NAMESPACE = "load"
@@ -202,9 +203,12 @@ class LoadedCluster:
             self._take_results(name)
         # The keys of an earlier block would hide lost writes.
         cluster.kubectl("-n", NAMESPACE, "delete", "cm", "--field-selector=metadata.name!=kube-root-ca.crt")
-        with Traffic(
-            cluster.kubeconfig, NAMESPACE, cluster.addresses["w1"], port, writes=4, questions=1
-        ) as api:
+        with (
+            hostile_workloads.running(cluster),
+            Traffic(
+                cluster.kubeconfig, NAMESPACE, cluster.addresses["w1"], port, writes=4, questions=1
+            ) as api,
+        ):
             yield
             ended_at = time.perf_counter()
         assert api.written[-1] >= ended_at - longest_write_gap, f"writes have stopped: {api.errors}"

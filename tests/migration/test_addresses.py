@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import ipaddress
+import json
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from tests.e2e.cluster import eventually, run
+from tests.migration import hostile_workloads
 from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
+from tests.support import short_periods
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +59,42 @@ def test_service_cidr_moves(site: LoadedCluster) -> None:
     )
     assert cluster.get("service", "second", namespace=NAMESPACE)["status"] == status
     assert "172.20.0.10" in cluster.kubectl("-n", NAMESPACE, "exec", "db-0", "--", "cat", "/etc/resolv.conf")
+
+
+def test_backup_from_before_the_move_is_restored(site: LoadedCluster) -> None:
+    cluster = site.cluster
+    assert list((cluster.state / "backups").glob("after-migration-*.db"))
+    before = max((cluster.state / "backups").glob("before-migration-*.db"))
+    cluster.kubeforge("restore", str(before), "--yes", seconds=900)
+    addresses = {item["spec"]["clusterIP"] for item in cluster.get("services", "-A")["items"]}
+    assert addresses == {item["metadata"]["name"] for item in cluster.get("ipaddresses")["items"]}
+    network = ipaddress.ip_network(site.settings["service_cidr"])
+    assert all(ipaddress.ip_address(address) in network for address in addresses)
+    request = ("-n", NAMESPACE, "exec", "db-0", "--", "/bin/wget", "-q", "-T", "2", "-O", "-", "http://web/")
+    eventually(lambda: cluster.try_kubectl(*request).returncode == 0, seconds=300, what="the Service web")
+    cluster.kubectl("delete", "namespace", hostile_workloads.NAMESPACE, seconds=300)
+
+
+def test_move_applies_add_ons_first_and_stops_at_rejected_replacements(
+    site: LoadedCluster, tmp_path: Path
+) -> None:
+    cluster, tenant = site.cluster, hostile_workloads.NAMESPACE
+    marker = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "marker", "namespace": "default"}}
+    (manifest := tmp_path / "marker.yaml").write_text(json.dumps(marker))
+    site.change(service_cidr="172.24.0.0/20", addons=[{"name": "marker", "manifests": [str(manifest)]}])
+    with site.undisturbed():
+        site.up_killed_at("service_cidr, step 1 of 4", FLAG)
+        cluster.get("configmap", "marker", namespace="default")
+        site.up_killed_at("replacing the ServiceCIDR", FLAG)
+        cluster.kubectl("label", "namespace", tenant, "pod-security.kubernetes.io/enforce=restricted")
+        impatient = short_periods.command(
+            "kubeforge", {"kubeforge.operations.migration.pod_restarts.STALL_SECONDS": 45}
+        )
+        result = run(*impatient, "up", "-i", cluster.inventory, FLAG, seconds=900, expect=None)
+        print(result.stdout, result.stderr)
+        assert result.returncode and "shop" in result.stderr and hostile_workloads.ready_replicas(cluster)
+        cluster.kubectl("label", "namespace", tenant, "pod-security.kubernetes.io/enforce-")
+        site.up(FLAG)
 
 
 def test_service_cidr_grows_and_gets_another_range(site: LoadedCluster) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.api import meta
+from control_plane.api import address_reassignment, meta
 from control_plane.api.meta import Object
 from kubeforge import progress
 from kubeforge.operations.migration import interface, kinds, service_moves
@@ -44,9 +44,11 @@ class Site:
         self.state = states.ClusterState(directory / "state")
         states.write_atomic(self.state.super_admin_kubeconfig, server.kubeconfig().read_bytes())
         states.write_atomic(self.state.pki_dir / "sa.key", server.pki.service_account_key_file.read_bytes())
+        self.is_upstream = implementation.is_upstream
         self.inventory = load_inventory(
             directory,
             service_cidr=NEW,
+            upstream={"version": "1.36.2", "components": ["kube-apiserver"] if self.is_upstream else []},
             pod_cidr="10.244.0.0/16,fd00:244::/56",
             metal_load_balancer={"addresses": ["192.0.2.100-192.0.2.109"]},
         )
@@ -111,7 +113,10 @@ def _check_move(site: Site) -> None:
     site.create(quotas, {"metadata": {"name": "full"}, "spec": {"hard": hard}})
     eventually(lambda: site.api.get(f"{quotas}/full").json()["status"].get("used") == hard, "the quota")
     before = site.services()
-    assert list(KIND.problems(CHANGE, site.inventory, site.state, {})) == []
+    problems = list(KIND.problems(CHANGE, site.inventory, site.state, {}))
+    # On upstream, Services with node ports move only if they were created after this check.
+    assert len(problems) == site.is_upstream
+    assert all("default/dual, default/second, default/third;" in problem for problem in problems)
 
     site.act("move", "before")
     after = site.services()
@@ -122,7 +127,10 @@ def _check_move(site: Site) -> None:
     ]
     assert ipaddress.ip_address(after["second"]["spec"]["clusterIP"]) in ipaddress.ip_network("172.20.0.0/20")
     for name, item in before.items():
-        assert after[service_moves.alias_name(name)]["spec"]["clusterIPs"] == item["spec"]["clusterIPs"]
+        assert (
+            after[address_reassignment.alias_names(name)[0]]["spec"]["clusterIPs"]
+            == item["spec"]["clusterIPs"]
+        )
     site.act("remove", "before")
     assert {name: _kept_fields(item) for name, item in site.services().items()} == {
         name: _kept_fields(item) for name, item in before.items()

@@ -9,11 +9,12 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import errors, go_numbers, selectors
+from control_plane.api import address_reassignment, errors, go_numbers, selectors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry import deletion, managed_entries
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, WatchOptions
+from control_plane.apiserver.request import MASTERS_GROUP, RequestContext
 
 Query = Mapping[str, list[str]]
 
@@ -175,3 +176,14 @@ def parse_delete_options(query: Query, body: Object | None) -> tuple[DeleteOptio
     if problems:
         raise errors.invalid("DeleteOptions", "", problems, "meta.k8s.io")
     return delete_options, bool(body.get("dryRun"))
+
+
+def reassigns_addresses(query: Query, context: RequestContext) -> bool:
+    """Whether the installer asks to change immutable addresses. No RBAC rule can allow that."""
+    info = context.info
+    return (
+        query.get(address_reassignment.PARAMETER) == ["true"]
+        and MASTERS_GROUP in context.user.groups
+        and (info.group, info.resource) in address_reassignment.RESOURCES
+        and not info.subresource
+    )

@@ -21,6 +21,7 @@ from control_plane.apiserver.endpoints import bodies, duplicate_owners, negotiat
 from control_plane.apiserver.endpoints.field_validation import enforce_field_validation
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import body_decoding, managed_entries, managed_fields
+from control_plane.apiserver.registry.generic import copy_old_field
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry, ValueTooLarge
@@ -128,6 +129,7 @@ async def create(
     response_format = target.negotiate_format(request, query)
     write_options = options.parse_write_options(query, "CreateOptions")
     context.dry_run, context.field_manager = write_options.dry_run, write_options.field_manager
+    context.reassigns_addresses = options.reassigns_addresses(query, context)
     registry = target.registry
     data = await bodies.read(request, context, target)
     obj = await read_object(request, context, data, target, write_options.field_validation)
@@ -265,6 +267,7 @@ async def update(
     response_format = target.negotiate_format(request, query)
     write_options = options.parse_write_options(query, "UpdateOptions")
     context.dry_run, context.field_manager = write_options.dry_run, write_options.field_manager
+    context.reassigns_addresses = options.reassigns_addresses(query, context)
     registry = target.registry
     manager = managed_fields.manager_name(write_options.field_manager, context.user_agent)
     data = await bodies.read(request, context, target)
@@ -286,7 +289,11 @@ async def update(
         if context.may_deepen:
             await offloading.run(bodies.check_depth, obj, old)
         await offloading.run(_default_and_audit_object, context, target, obj)
-        await update_managed_fields(target, context, old, obj, manager)
+        if context.reassigns_addresses and old is not None:
+            # The addresses keep their managers, or none, as if the server had allocated them.
+            copy_old_field(obj["metadata"], old["metadata"], "managedFields")
+        else:
+            await update_managed_fields(target, context, old, obj, manager)
         return await admit(target, context, obj, old, write_options)
 
     validate_admission = update_validator(target, context, write_options)

@@ -246,9 +246,10 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 await offloading.run(self._add_warnings, context, new_obj, existing_obj)
                 await validating(new_obj, existing_obj)
                 return existing_obj
-            field_errors = await self._find_field_errors(
-                context, self._validate_update, new_obj, existing_obj
-            )
+            baseline = existing_obj
+            if context.reassigns_addresses:
+                baseline = self.strategy.with_reassigned_addresses(new_obj, existing_obj)
+            field_errors = await self._find_field_errors(context, self._validate_update, new_obj, baseline)
             if self.strategy.validate_request is not None:
                 field_errors += await offloading.run(
                     self.strategy.validate_request, context, new_obj, existing_obj

@@ -70,6 +70,8 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True):
     validate: Validate = no_errors
     validate_update: ValidateUpdate = no_update_errors
     validate_request: ValidateRequest | None = None
+    #: Takes (new, old), and returns the old object with the new addresses, if the installer may assign them.
+    with_reassigned_addresses: Callable[[Object, Object], Object] = lambda new, old: old
     check_name: CheckName = validation_names.name_is_dns_subdomain
     #: Replaces ``check_name`` if the valid name depends on the object.
     check_name_of: Callable[[Object], CheckName] | None = None

@@ -2,6 +2,8 @@
 
 The first Service keeps it, except that a ClusterIP always goes to its own Service. Otherwise, a user could
 claim it in advance as an external IP and intercept a future Service's traffic.
+
+Two Services have the same ClusterIP while the installer moves one of them. The alias then waits for it.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from control_plane.api import address_reassignment
 from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.services import ServicePort
 
@@ -38,6 +41,8 @@ class FrontendOwners:
         self._owner_by_frontend: dict[Frontend, ObjectKey] = {}
         self._frontends_by_service: dict[ObjectKey, set[Frontend]] = {}
         self._rejected_services: dict[Frontend, set[ObjectKey]] = {}
+        self._cluster_frontends: set[Frontend] = set()
+        """The frontends that are their owner's ClusterIP."""
 
     def resolve_conflicts(
         self, key: ObjectKey, ports: tuple[ServicePort, ...]
@@ -48,11 +53,12 @@ class FrontendOwners:
         to_requeue: set[ObjectKey] = set()
         for frontend in self._frontends_by_service.pop(key, set()) - requested_frontends:
             del self._owner_by_frontend[frontend]
+            self._cluster_frontends.discard(frontend)
             to_requeue |= self._rejected_services.pop(frontend, set())
         granted_frontends: set[Frontend] = set()
         for frontend in requested_frontends:
             owner = self._owner_by_frontend.get(frontend, key)
-            if owner != key and frontend in cluster_frontends:
+            if owner != key and frontend in cluster_frontends and self._takes_over(key, frontend, owner):
                 self._frontends_by_service[owner].discard(frontend)
                 to_requeue.add(owner)
             elif owner != key:
@@ -60,11 +66,22 @@ class FrontendOwners:
                 continue
             self._owner_by_frontend[frontend] = key
             granted_frontends.add(frontend)
+        self._cluster_frontends -= granted_frontends
+        self._cluster_frontends |= granted_frontends & cluster_frontends
         if granted_frontends:
             self._frontends_by_service[key] = granted_frontends
         if granted_frontends != requested_frontends:
-            ports = tuple(_with_granted_frontends(port, granted_frontends) for port in ports)
+            ports = tuple(
+                _with_granted_frontends(port, granted_frontends)
+                for port in ports
+                if _cluster_ip_frontend(port) in granted_frontends
+            )
         return ports, to_requeue - {key}
+
+    def _takes_over(self, key: ObjectKey, frontend: Frontend, owner: ObjectKey) -> bool:
+        """Whether a Service gets its ClusterIP from the present owner."""
+        is_alias = owner.name in address_reassignment.alias_names(key.name)
+        return is_alias or frontend not in self._cluster_frontends
 
     def _record_conflict(self, key: ObjectKey, frontend: Frontend, owner: ObjectKey) -> None:
         rejected_services = self._rejected_services.setdefault(frontend, set())

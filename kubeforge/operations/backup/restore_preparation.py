@@ -11,8 +11,10 @@ import msgspec
 from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
+from kubeforge.config import families, network_plugins
 from kubeforge.inventory import model, node_cidrs
-from kubeforge.operations.backup import restored_objects
+from kubeforge.operations.backup import restored_network, restored_objects, restored_services
+from kubeforge.operations.service_ips import targets
 from kubeforge.state import encryption, encryption_keys, revocations
 from kubeforge.state import local as states
 
@@ -77,6 +79,37 @@ def verify_backup(file: Path, name: str) -> None:
             )
 
 
+def _service_ranges(inventory: model.Inventory) -> restored_services.Ranges | None:
+    settings, migration = inventory.settings, inventory.migration
+    if "service-cluster-ip-range" in settings.component_flags.get("kube-apiserver", {}):
+        return None
+    fixed = {targets.API_SERVICE: settings.service_cidr.first[1]}
+    if settings.dns.provider != "external":
+        fixed[targets.DNS_SERVICE] = inventory.dns_service_ip
+    return restored_services.Ranges(
+        service_cidr=settings.service_cidr,
+        kept=tuple(network for cidr in settings.extra_service_cidrs for network in cidr.all_networks),
+        fixed=fixed,
+        keeps_old_ips=migration is not None and (migration.kind, migration.phase) == ("service_cidr", "move"),
+    )
+
+
+def _network(inventory: model.Inventory) -> restored_network.Network:
+    settings, migration = inventory.settings, inventory.migration
+    other_cidr = inventory.coexisting_values("pod_cidr").get("pod_cidr")
+    change = migration if migration and migration.kind == network_plugins.SETTING else None
+    return restored_network.Network(
+        plugin=settings.network.plugin,
+        pod_cidrs=(
+            *settings.pod_cidr.all_networks,
+            *(families.parse(other_cidr).all_networks if other_cidr else ()),
+        ),
+        addons=frozenset(addon.name for addon in settings.addons),
+        other_plugin=change.other[change.kind] if change else "",
+        phase=change.phase if change else "",
+    )
+
+
 def plan_adaptation(
     contents: Contents,
     inventory: model.Inventory,
@@ -120,6 +153,8 @@ def plan_adaptation(
         revocations=revocations.read(state),
         gateways=inventory.confined_gateways,
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
+        service_ranges=_service_ranges(inventory),
+        network=_network(inventory),
     )
     try:
         adaptation = restored_objects.adapt_backup(contents.found, target, given or NO_KEYS)
@@ -130,7 +165,10 @@ def plan_adaptation(
     if adaptation.problems:
         raise InvalidBackup(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(adaptation.problems)}",
-            hint="give this cluster the old one's `service_cidr` first",
+            hint="give this cluster the old one's `service_cidr` first"
+            if adaptation.foreign
+            else f"use a later backup, such as the newest *-migration-*.db in {state.backups_dir}, or first "
+            "put the old values back and run kubeforge up, or restore it into a new cluster that has them",
         )
     if keeps_old_keys:
         warnings = list(adaptation.notes)

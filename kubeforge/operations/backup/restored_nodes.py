@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from control_plane.api import node_addresses
 from control_plane.api.meta import Object
-from kubeforge.config import families
+from kubeforge.config import families, network_plugins
 
 _CIDRS = ("podCIDR", "podCIDRs")
 _CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
@@ -33,7 +33,7 @@ def restore_for_same_cluster(
 
     If only the backup is known, ranges outside `pod_cidrs` are dropped, so that the node gets new ones.
     """
-    saved = _without_previous_ranges(saved)
+    saved = _with_present_plugin(_without_previous_ranges(saved), live)
     if pod_cidrs and not all(
         any(_is_cidr_within(text, cidr) for cidr in pod_cidrs) for text in node_addresses.pod_cidrs(saved)
     ):
@@ -44,6 +44,15 @@ def restore_for_same_cluster(
     live_cidrs = {name: live["spec"][name] for name in _CIDRS if name in live["spec"]} if live else {}
     spec = saved.get("spec") or {}
     return saved if live_cidrs.items() <= spec.items() else {**saved, "spec": spec | live_cidrs}
+
+
+def _with_present_plugin(saved: Object, live: Object | None) -> Object:
+    """During a change of the CNI plugin, a node that has been switched since the backup stays switched."""
+    label, labels = network_plugins.NODE_LABEL, saved["metadata"].get("labels") or {}
+    present = (live["metadata"].get("labels") or {}).get(label) if live else None
+    if not present or labels.get(label, present) == present:
+        return saved
+    return {**saved, "metadata": {**saved["metadata"], "labels": labels | {label: present}}}
 
 
 def _without_previous_ranges(saved: Object) -> Object:

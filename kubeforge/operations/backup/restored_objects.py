@@ -18,7 +18,7 @@ from control_plane.api.meta import Object
 from control_plane.api.node_credentials import Revocation
 from control_plane.lib.datastore_files import encryption_at_rest, entries, keys
 from kubeforge.config import families
-from kubeforge.operations.backup import restored_access, restored_volumes
+from kubeforge.operations.backup import restored_access, restored_network, restored_services, restored_volumes
 from kubeforge.operations.backup import restored_nodes as nodes
 
 Entry = tuple[str, bytes]
@@ -40,6 +40,7 @@ _OWN_LEASES: Final = frozenset(
     for name in ("kube-controller-manager", "kube-scheduler", "cloud-controller-manager")
 )
 """Held by processes of the old cluster, which the new ones would wait for. Users' Leases stay."""
+_API_SERVICE: Final = "/registry/services/specs/default/kubernetes"
 _NODES: Final = "/registry/minions/"
 _CREDENTIAL: Final = "kubeforge.io/credential"
 """The label on records of user tokens, which the old cluster signed."""
@@ -53,6 +54,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     By node name, `live` has the Nodes before the restore, if the API could be asked, and `taints` those of
     the inventory. `custom_encryption` means that the API servers use the user's own EncryptionConfiguration.
     `revocations` come from the state, and `gateways` are the nodes to which the gateway is confined.
+    `service_ranges` and `network` show whether a backup of this cluster is from before a migration.
     """
 
     authority: str
@@ -66,6 +68,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     all_pod_cidrs: tuple[families.Network, ...] = ()
     revocations: Mapping[str, Revocation] = {}
     gateways: Sequence[str] | None = None
+    service_ranges: restored_services.Ranges | None = None
+    network: restored_network.Network | None = None
 
     def encrypt(self, original: Entry, key: str, plaintext: bytes) -> bytes:
         """Encrypt a changed object. With a custom configuration, it keeps the key of `original`."""
@@ -121,6 +125,7 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
     encrypted_by_kms: list[str] = []
     node_entry: Entry = (_NODES, b"")
     config_map_entry: Entry = (_ROOT_CA_KEY, b"")
+    networking: dict[str, tuple[Entry, bytes]] = {}
     for entry in stored:
         key, value = entry
         if key.startswith(restored_access.CONFIG_MAPS):
@@ -140,6 +145,21 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
             changes[key] = None
         elif new_value != plaintext or has_old_key:
             changes[key] = target.encrypt(entry, key, new_value)
+        if plaintext and key.startswith((*restored_services.PREFIXES, *restored_network.PREFIXES)):
+            networking[key] = (entry, plaintext)
+    problems = list(_compatibility_problems(stored, target, candidates))
+    if not adapter.is_other_cluster:
+        objects = {key: entries.decode(plaintext) for key, (_, plaintext) in networking.items()}
+        moved, notes = (
+            restored_services.adapt(objects, target.service_ranges) if target.service_ranges else ({}, [])
+        )
+        adapter.notes += notes
+        changes |= _encode_changes(moved, networking, target)
+        problems = [] if _API_SERVICE in moved else problems
+        if target.network and not any(
+            key.startswith(restored_network.PREFIXES) for key in (*unreadable_keys, *encrypted_by_kms)
+        ):
+            problems += restored_network.problems(objects, target.network)
     encrypted_keys = (*unreadable_keys, *encrypted_by_kms)
     # A node that had to register again could get a podCIDR other than the one that its machine uses.
     # If Nodes cannot be decrypted here, the API server may reject unencrypted ones, so none is added.
@@ -165,9 +185,22 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
         notes=tuple(adapter.notes),
         changes=changes,
         unreadable=tuple(unreadable_keys),
-        problems=tuple(_compatibility_problems(stored, target, candidates)),
+        problems=tuple(problems),
         foreign=adapter.is_other_cluster,
     )
+
+
+def _encode_changes(
+    changed: Mapping[str, Object | None], originals: Mapping[str, tuple[Entry, bytes]], target: Cluster
+) -> dict[str, bytes | None]:
+    """Return the values to store. A new object is stored like another one of its resource."""
+    examples = {key.split("/")[2]: original for key, original in originals.items()}
+    values: dict[str, bytes | None] = dict.fromkeys(changed)
+    for key, obj in changed.items():
+        if obj is not None:
+            entry, plaintext = originals.get(key) or examples[key.split("/")[2]]
+            values[key] = target.encrypt(entry, key, entries.encode(obj, plaintext))
+    return values
 
 
 def _undecryptable_warnings(encrypted_keys: Sequence[str]) -> Iterable[str]:
@@ -188,7 +221,7 @@ def _undecryptable_warnings(encrypted_keys: Sequence[str]) -> Iterable[str]:
 def _compatibility_problems(
     stored_entries: entries.Entries, target: Cluster, candidates: Sequence[keys.Keys]
 ) -> Iterable[str]:
-    service = _read_object(stored_entries, "/registry/services/specs/default/kubernetes", candidates)
+    service = _read_object(stored_entries, _API_SERVICE, candidates)
     address = service["spec"].get("clusterIP", "") if service else ""
     if address and ipaddress.ip_address(address) not in target.service_cidr:
         yield (

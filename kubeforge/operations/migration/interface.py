@@ -70,6 +70,8 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     | add | remove |
     | move | move |
     | remove | add |
+
+    A step `needs_backup` if `restore` cannot adapt the backups from before the previous step to it.
     """
 
     name: str
@@ -79,6 +81,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     until: str = "verify"
     after: Action | None = None
     restarts_pods: bool = False
+    needs_backup: bool = False
 
 
 class Kind(abc.ABC):

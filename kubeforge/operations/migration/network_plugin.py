@@ -85,6 +85,7 @@ class NetworkPlugin(interface.Kind):
                 phase="move",
                 description=f"drain one node at a time, replace {old} with {new}, and restart its other pods",
                 before=actions.switch_nodes,
+                needs_backup=True,
                 until="",
                 restarts_pods=True,
             ),
@@ -94,6 +95,7 @@ class NetworkPlugin(interface.Kind):
                 description=f"uninstall {old}, and remove the temporary routes",
                 before=actions.remove_old_plugin,
                 after=actions.disconnect,
+                needs_backup=True,
             ),
         )
 
@@ -108,6 +110,7 @@ class NetworkPlugin(interface.Kind):
         old, new = actions.plugins_of(change)
         listed = sources.read(inventory)
         yield from checks.problems(old, inventory, _read_cluster(old, inventory, state), listed)
+        yield from checks.chained_plugin_problems(members)
         for name, member in sorted(members.items()) if new == network_plugins.BUILT_IN else ():
             if member.nftables_error and inventory.find_machine(name) in inventory.cluster:
                 yield f"{name}: the built-in network needs nftables, which fails: {member.nftables_error}"
@@ -122,6 +125,16 @@ class NetworkPlugin(interface.Kind):
         network = inventory.settings.network
         if network.encryption != "none" and not network.mtu:
             yield "restart your pods, which started before network.encryption lowered the MTU"
+
+
+def with_both_plugins(inventory: model.Inventory, members: Mapping[str, facts.Facts]) -> model.Inventory:
+    """Return the inventory with which `down` also removes a plugin that the inventory no longer names."""
+    installed = {member.network_plugin for member in members.values()} & set(network_plugins.INTERCHANGEABLE)
+    if not (others := installed - {inventory.settings.network.plugin}):
+        return inventory
+    name = network_plugins.SETTING
+    migration = model.Migration(kind=name, phase="move", step="switch", other={name: min(others)})
+    return msgspec.structs.replace(inventory, migration=migration)
 
 
 def _read_cluster(old: str, inventory: model.Inventory, state: states.ClusterState) -> checks.Cluster:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Iterator
 
@@ -12,15 +11,14 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import DAEMON_SETS, NODES, PODS, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session
+from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.operations.migration import interface, node_by_node
 from kubeforge.stages.addons import applied_records, health, kinds, objects, server_side_apply, sources, stage
 from kubeforge.stages.builtin_objects import drain
-from kubeforge.waiting import ProgressTimeout
 
-LABEL = "kubeforge.io/network-plugin"
-"""Names a node's plugin during the change."""
+LABEL = network_plugins.NODE_LABEL
 CRDS = GroupVersionResource(objects.CRD[0], "v1", "customresourcedefinitions", objects.CRD[1], False)
 AGENT_SECONDS = 300.0
 _DELETION_SECONDS = 300.0
@@ -105,19 +103,14 @@ async def live_objects(api: rest.Client, name: str, *wanted_kinds: str) -> list[
 
 async def _delete_crds(api: rest.Client, name: str, progress: drain.Progress) -> None:
     """Delete the CRDs, which pruning would keep because they have objects."""
-    timeout = ProgressTimeout(_DELETION_SECONDS)
+    hint = "remove the finalizers of its objects, and run kubeforge up again"
+    wait = api_session.wait_for(api, _DELETION_SECONDS, hint=hint)
     while crds := await live_objects(api, name, CRDS.kind):
-        timeout.observe_state(len(crds))
-        if timeout.is_expired:
-            raise errors.VerifyError(
-                f"the CRD {meta.name_of(crds[0])} of {name} is still terminating",
-                hint="remove the finalizers of its objects, and run kubeforge up again",
-            )
         progress(name, f"deleting {len(crds)} CRDs")
         for crd in crds:
             if not meta.is_deleting(crd):
                 await api.delete(CRDS, meta.name_of(crd))
-        await asyncio.sleep(timeout.poll_interval)
+        await wait.sleep(f"the CRD {meta.name_of(crds[0])} of {name} is still terminating", state=len(crds))
 
 
 async def restrict(api: rest.Client, name: str) -> None:
@@ -161,21 +154,17 @@ async def wait_for_agents(
 
     Raises: errors.VerifyError.
     """
-    timeout = ProgressTimeout(AGENT_SECONDS)
+    hint = "repair its pod and run kubeforge up again, or put the old network.plugin back"
+    wait = api_session.wait_for(api, AGENT_SECONDS, hint=hint)
     while name in _NODE_TRACES:
         pods = await agent_pods(api, name, node)
         are_ready = all(meta.is_condition_true(pod, "Ready") and not meta.is_deleting(pod) for pod in pods)
         if (pods and are_ready) if are_wanted else not pods:
             return
         goal = "be ready" if are_wanted else "stop"
-        if timeout.is_expired:
-            raise errors.VerifyError(
-                f"{name} failed to {goal} on {node} within {AGENT_SECONDS:.0f} s"
-                + (f": {reason}" if (reason := health.first_pod_problem(pods)[1]) else ""),
-                hint="repair its pod and run kubeforge up again, or put the old network.plugin back",
-            )
         progress(node, f"waiting for {name} to {goal}")
-        await asyncio.sleep(timeout.poll_interval)
+        reason = health.first_pod_problem(pods)[1]
+        await wait.sleep(f"{name} failed to {goal} on {node}" + (f": {reason}" if reason else ""))
 
 
 async def forget_node(api: rest.Client, name: str, node_name: str) -> None:

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import collections
 import ipaddress
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, node_affinity, selectors, tolerations
 from control_plane.api.meta import Object
-from control_plane.api.resources import NETWORK_POLICIES, NODES, PODS, GroupVersionResource
+from control_plane.api.resources import (
+    NETWORK_POLICIES,
+    NODES,
+    PERSISTENT_VOLUMES,
+    POD_DISRUPTION_BUDGETS,
+    PODS,
+    GroupVersionResource,
+)
 from control_plane.client import rest
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
@@ -19,6 +27,8 @@ from kubeforge.operations.migration import network_plugin_calico as calico
 from kubeforge.operations.migration import node_by_node, pod_restarts
 from kubeforge.operations.migration.network_plugin_steps import block_size, can_take_any_pod
 from kubeforge.stages.addons import cni_manifests, sources
+from kubeforge.stages.builtin_objects import drain
+from kubeforge.stages.preflight import facts
 
 _AFTERWARDS = "change it before or after network.plugin, in a separate run"
 _GENERATED_KINDS = ("BlockAffinity", "ClusterInformation", "IPAMBlock", "IPAMHandle", "IPPool")
@@ -33,6 +43,13 @@ _UNSUPPORTED_FELIX_OPTIONS = {
     "bpfEnabled": "its eBPF data plane would bypass the temporary routes",
     "wireguardEnabled": "the temporary routes would bypass its encryption",
 }
+_OWN_CNI_TYPES = {
+    *("bridge", "host-local", "portmap", "bandwidth", "tuning", "firewall"),
+    *("flannel", "calico", "calico-ipam", "k8s"),
+}
+"""The values of `type` in the configurations that the plugins write themselves."""
+_DNS_BUDGET = meta.ObjectKey("kube-system", "coredns")
+_CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,6 +61,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     old_objects: list[Object]
     custom_objects: list[Object]
     plan: addresses.AddressPlan
+    budgets: Sequence[Object] = ()
+    volumes: Sequence[Object] = ()
 
     def custom(self, resource: GroupVersionResource) -> list[Object]:
         return [obj for obj in self.custom_objects if obj["kind"] == resource.kind]
@@ -70,6 +89,8 @@ async def read_cluster(api: rest.Client, old: str, new_addon: sources.Addon | No
         old_objects=old_objects,
         custom_objects=custom_objects,
         plan=plan,
+        budgets=(await api.list(POD_DISRUPTION_BUDGETS)).items,
+        volumes=(await api.list(PERSISTENT_VOLUMES)).items,
     )
 
 
@@ -81,6 +102,7 @@ def problems(
     yield from pod_restarts.unmanaged_pod_problems(
         pod for pod in cluster.pods if addresses.uses_pod_network(pod) and not pod_restarts.is_static(pod)
     )
+    yield from _budget_problems(cluster)
     node_names = set(map(meta.name_of, cluster.nodes))
     if unlisted := node_names - {machine.name for machine in inventory.cluster}:
         yield (
@@ -114,6 +136,74 @@ def problems(
     if old != network_plugins.BUILT_IN:
         yield from _old_addon_problems(old, inventory, cluster)
         yield from _dependent_addon_problems(old, cluster, listed)
+
+
+def chained_plugin_problems(members: Mapping[str, facts.Facts]) -> Iterator[str]:
+    """Pods would start on the new network before an add-on has chained its plugin into it again."""
+    chained = {name: set(member.cni_types) - _OWN_CNI_TYPES for name, member in members.items()}
+    if types := set().union(*chained.values()):
+        names = pod_restarts.list_names(name for name in chained if chained[name])
+        yield (
+            f"pods would start without the chained CNI plugins {pod_restarts.list_names(types)} on "
+            f"{names}; for the time of the change, uninstall "
+            "the add-ons that chain them, and let a service mesh use its init containers instead"
+        )
+
+
+def _budget_problems(cluster: Cluster) -> Iterator[str]:
+    """All pods on a node stop when its plugin changes, so those that cannot move are down together."""
+    for budget in cluster.budgets:
+        selector = selectors.from_pdb_selector(budget["spec"].get("selector"))
+        stranded = collections.Counter(
+            pod["spec"]["nodeName"]
+            for pod in cluster.pods
+            if meta.namespace_of(pod) == meta.namespace_of(budget) and selector.matches(meta.labels_of(pod))
+            if addresses.uses_pod_network(pod) and drain.needs_eviction(pod)
+            if meta.is_condition_true(pod, "Ready") and not _can_run_while_cordoned(pod, cluster)
+        )
+        allowed = (budget.get("status") or {}).get("disruptionsAllowed", 0)
+        if names := [name for name, count in stranded.items() if count > allowed]:
+            remedy = (
+                "set dns.replicas: 1 in a run before"
+                if meta.key_of(budget) == _DNS_BUDGET
+                else "relax it for"
+            )
+            yield (
+                f"the PodDisruptionBudget {meta.key_of(budget)} allows {allowed} disruptions, but "
+                f"more of its pods cannot leave {pod_restarts.list_names(names)}, and must stop when the "
+                f"plugin changes there; add a node for them, or {remedy} the change"
+            )
+
+
+def _can_run_while_cordoned(pod: Object, cluster: Cluster) -> bool:
+    """Return whether taints, node affinity and volumes leave a pod any node while its own is cordoned."""
+    spec = pod["spec"]
+    claims = {
+        (meta.namespace_of(pod), volume["persistentVolumeClaim"]["claimName"])
+        for volume in spec.get("volumes") or ()
+        if "persistentVolumeClaim" in volume
+    }
+    volume_terms = [
+        required.get("nodeSelectorTerms") or ()
+        for volume in (cluster.volumes if claims else ())
+        if (claim := volume["spec"].get("claimRef")) and (claim.get("namespace"), claim.get("name")) in claims
+        if (required := (volume["spec"].get("nodeAffinity") or {}).get("required"))
+    ]
+
+    def fits(node: Object) -> bool:
+        is_cordoned = meta.name_of(node) == spec["nodeName"] or node["spec"].get("unschedulable")
+        taints = [*(node["spec"].get("taints") or ()), *([_CORDON] if is_cordoned else [])]
+        return (
+            all(
+                taint["effect"] == "PreferNoSchedule"
+                or tolerations.tolerations_tolerate_taint(spec.get("tolerations") or (), taint)
+                for taint in taints
+            )
+            and node_affinity.matches_required_affinity(spec, node)
+            and all(any(node_affinity.matches_term(term, node) for term in terms) for terms in volume_terms)
+        )
+
+    return any(map(fits, cluster.nodes))
 
 
 def _old_addon_problems(old: str, inventory: model.Inventory, cluster: Cluster) -> Iterator[str]:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from concurrent import futures
 from typing import Any
 
 import msgspec
 
-from kubeforge import errors, resources
+from kubeforge import errors, fan_out, resources
 from kubeforge.config import network_plugins, runtimes
 from kubeforge.inventory import connection, model
 from kubeforge.inventory.features import network as network_features
@@ -47,8 +46,11 @@ def call_all(
     Raises: errors.KubeforgeError.
     """
     machines = [node_by_node.machine_of(run.inventory, name) for name in names]
-    with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(run.inventory)) as pool:
-        list(pool.map(lambda machine: _call(run, machine, operation, params_for(machine.name)), machines))
+    fan_out.run(
+        lambda machine: _call(run, machine, operation, params_for(machine.name)),
+        machines,
+        limit=connection.parallel_connections(run.inventory),
+    )
 
 
 def routes_configuration(

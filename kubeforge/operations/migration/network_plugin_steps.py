@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TypeVar
 
@@ -10,7 +9,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import DAEMON_SETS, NODES, PODS
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.operations.migration import interface, node_by_node, pod_restarts
@@ -20,7 +19,6 @@ from kubeforge.operations.migration import network_plugin_calico as calico
 from kubeforge.operations.migration import network_plugin_machines as machines
 from kubeforge.stages.addons import cni_manifests
 from kubeforge.stages.verify import stage as verify
-from kubeforge.waiting import ProgressTimeout
 
 _BETWEEN_PLUGINS = "none"
 RESTART_SECONDS = 120.0
@@ -185,18 +183,19 @@ class _NodeSwitcher:
 
     async def _wait_for_restarts(self, api: rest.Client, name: str, before: Mapping[str, int]) -> None:
         """Wait for the pods that stayed, such as those of DaemonSets. Their status lags behind."""
-        timeout = ProgressTimeout(RESTART_SECONDS)
+        wait = api_session.wait_for(api, RESTART_SECONDS)
         while True:
             existing = await _restart_counts(api, name, only_ready=False)
             ready = await _restart_counts(api, name, only_ready=True)
-            waiting = [key for key in before.keys() & existing.keys() if ready.get(key, 0) <= before[key]]
-            if not waiting:
+            keys = [key for key in before.keys() & existing.keys() if ready.get(key, 0) <= before[key]]
+            if not keys:
                 return
-            if timeout.is_expired:
-                self._run.reporter.note(f"warning: not ready again: {pod_restarts.list_names(waiting)}")
+            self._run.reporter.step(name, f"waiting for {pod_restarts.list_names(keys)}")
+            try:
+                await wait.sleep(f"not ready again: {pod_restarts.list_names(keys)}")
+            except waiting.TimedOut as error:
+                self._run.reporter.note(f"warning: {error.reason}")
                 return
-            self._run.reporter.step(name, f"waiting for {pod_restarts.list_names(waiting)}")
-            await asyncio.sleep(timeout.poll_interval)
 
 
 async def _restart_counts(api: rest.Client, node: str, *, only_ready: bool) -> dict[str, int]:

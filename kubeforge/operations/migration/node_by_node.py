@@ -39,13 +39,20 @@ _STOP_SANDBOXES = """
 import asyncio, sys
 from control_plane.node.kubelet.cri.client import RuntimeClient
 
+def grace_seconds(container):  # The script has two minutes.
+    return min(90, int(container.annotations.get("io.kubernetes.pod.terminationGracePeriod", "30")))
+
+async def stop_pod(client, namespace, name):
+    labels = {"io.kubernetes.pod.namespace": namespace, "io.kubernetes.pod.name": name}
+    for sandbox in await client.list_pod_sandboxes(labels):
+        containers = [item for item in await client.list_containers() if item.pod_sandbox_id == sandbox.id]
+        await asyncio.gather(*(client.stop_container(item.id, grace_seconds(item)) for item in containers))
+        await client.stop_pod_sandbox(sandbox.id)
+
 async def main(endpoint, *keys):
     client = RuntimeClient(endpoint)
     try:
-        for namespace, name in (key.split("/") for key in keys):
-            labels = {"io.kubernetes.pod.namespace": namespace, "io.kubernetes.pod.name": name}
-            for sandbox in await client.list_pod_sandboxes(labels):
-                await client.stop_pod_sandbox(sandbox.id)
+        await asyncio.gather(*(stop_pod(client, *key.split("/")) for key in keys))
     finally:
         await client.close()
 

@@ -1,7 +1,7 @@
 """Changes `pod_cidr` and the mask sizes.
 
-A CIDR that only grows takes one rollout. Otherwise all machines first accept both CIDRs, and each Node is
-then recreated with a new range. Meanwhile the controller manager allocates none: upstream's does not start
+A CIDR that only grows takes one rollout. Otherwise all machines first accept both CIDRs, and each Node
+then gets a new range. Meanwhile the controller manager allocates none: upstream's does not start
 while a Node's range is outside its CIDR, and neither knows of ranges that old pods still use.
 """
 
@@ -106,7 +106,10 @@ class PodCidr(interface.Kind):
                 restarts_pods=True,
             ),
             interface.Step(
-                name="remove_pod_cidr", phase="remove", description="remove the old ranges from all machines"
+                name="remove_pod_cidr",
+                phase="remove",
+                description="remove the old ranges from all machines",
+                needs_backup=inventory.settings.network.plugin == "calico",
             ),
         ]
 
@@ -243,20 +246,28 @@ class _Move:
     def _dependent_resources(self) -> set[GroupVersionResource]:
         return call(self._run.state, nodes.find_dependent_resources)
 
-    def _give_new_ranges(self, name: str) -> None:
-        run, resources = self._run, self._dependent_resources
-        machine = node_by_node.machine_of(run.inventory, name)
-        node = call(
-            run.state,
-            lambda api: nodes.give_new_ranges(
+    def _recreate(self, name: str) -> Object:
+        resources = self._dependent_resources
+        return call(
+            self._run.state,
+            lambda api: nodes.recreate_with_ranges(
                 api, name, self._new, resources, keeps_previous=self._is_built_in
             ),
             "run kubeforge up again at once; a Node that is missing is saved in the Secret "
             f"{nodes.NAMESPACE}/{nodes.RECORD}, and its pods are deleted after a minute",
         )
+
+    def _give_new_ranges(self, name: str) -> None:
+        run = self._run
+        node = call(
+            run.state,
+            lambda api: nodes.reassign_ranges(api, name, self._new, keeps_previous=self._is_built_in),
+        ) or self._recreate(name)
         self._note_ranges(node)
-        if "kubelet" in upstream.upstream_components(run.inventory, machine):
-            # It remembers the Node's UID, and would make that the owner of its CSINode again.
+        if "kubelet" in upstream.upstream_components(
+            run.inventory, node_by_node.machine_of(run.inventory, name)
+        ):
+            # It remembers a recreated Node's UID, and would make that the owner of its CSINode again.
             run_on_node(run, name, "systemctl restart kubelet")
         for network in ranges.node_ranges(node) if self._is_built_in else ():
             run_on_node(run, name, _WAIT_FOR_RANGE.format(text=shlex.quote(f'"{network}"')))

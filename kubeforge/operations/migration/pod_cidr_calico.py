@@ -7,7 +7,6 @@ Source: Calico's node/pkg/allocateip (tunnel addresses) and libcalico-go/lib/cli
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence
@@ -17,10 +16,9 @@ from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.operations.migration import pod_restarts
 from kubeforge.operations.migration.pod_cidr_ranges import contains, overlaps
-from kubeforge.waiting import ProgressTimeout
 
 Network = ipaddress.IPv4Network
 _GROUP = "crd.projectcalico.org"
@@ -148,12 +146,9 @@ def _tunnel_users(nodes: Sequence[Object], pool: Object) -> list[str]:
 
 
 async def _wait_for_tunnels(api: rest.Client, pool: Object) -> None:
-    timeout = ProgressTimeout(TUNNEL_SECONDS)
+    wait = api_session.wait_for(
+        api, TUNNEL_SECONDS, hint="restart calico-node there, and run kubeforge up again"
+    )
     while names := _tunnel_users((await api.list(NODES)).items, pool):
-        timeout.observe_state(len(names))
-        if timeout.is_expired:
-            raise errors.VerifyError(
-                f"the tunnels of {pod_restarts.list_names(names)} still have addresses in {_cidr(pool)}",
-                hint="restart calico-node there, and run kubeforge up again",
-            )
-        await asyncio.sleep(timeout.poll_interval)
+        reason = f"the tunnels of {pod_restarts.list_names(names)} still have addresses in {_cidr(pool)}"
+        await wait.sleep(reason, state=len(names))

@@ -8,12 +8,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.api.resources import NETWORK_POLICIES, NODES, PODS, SERVICES
+from control_plane.api.resources import API_SERVICES, NETWORK_POLICIES, NODES, PODS, SERVICES
 from control_plane.client import rest
 from kubeforge.config import families, network_plugins
-from kubeforge.inventory import clouds, model
+from kubeforge.inventory import clouds, model, upstream
 from kubeforge.operations.migration import interface, node_by_node, pod_restarts
 from kubeforge.operations.migration import pod_cidr_calico as calico
+from kubeforge.operations.migration import pod_cidr_nodes as nodes_api
 from kubeforge.operations.migration import pod_cidr_ranges as ranges
 from kubeforge.stages.preflight import cidr_overlaps, facts
 
@@ -73,13 +74,10 @@ async def cluster_problems(
     if due and clouds.is_cloud_provider(settings):
         return [
             "in a cloud, pod_cidr must keep containing every node's range, because the cloud controller "
-            "manager would drop a recreated Node's routes and load balancer targets"
+            "manager would drop the routes to a node's old pods"
         ]
-    if guarded := [meta.name_of(node) for node in due if node["metadata"].get("finalizers")]:
-        found.append(
-            f"these Nodes have to be recreated, but have finalizers: {pod_restarts.list_names(guarded)}; "
-            "stop the controller that set them, and remove them"
-        )
+    if due and upstream.uses_upstream(inventory, "kube-apiserver"):
+        found += _recreation_problems(due, (await api.list(API_SERVICES)).items)
     due_names = set(map(meta.name_of, due))
     outdated = [
         pod
@@ -93,6 +91,24 @@ async def cluster_problems(
         *new.capacity_problems(nodes),
         *pod_restarts.unmanaged_pod_problems(outdated),
     ]
+
+
+def _recreation_problems(due: Sequence[Object], api_services: Sequence[Object]) -> Iterator[str]:
+    """Upstream's API server cannot change a Node's podCIDRs."""
+    if guarded := [meta.name_of(node) for node in due if node["metadata"].get("finalizers")]:
+        yield (
+            f"these Nodes have to be recreated, but have finalizers: {pod_restarts.list_names(guarded)}; "
+            "stop the controller that set them, and remove them"
+        )
+    if down := [
+        meta.name_of(item)
+        for item in api_services
+        if nodes_api.may_store_objects(item) and not meta.is_condition_true(item, "Available")
+    ]:
+        yield (
+            "these APIServices are unavailable, so the objects there that belong to a Node would be deleted "
+            f"when it is recreated: {pod_restarts.list_names(down)}; repair or delete them"
+        )
 
 
 async def risks(api: rest.Client, change: interface.Change, inventory: model.Inventory) -> list[str]:
@@ -124,10 +140,15 @@ async def risks(api: rest.Client, change: interface.Change, inventory: model.Inv
     due = [node for node in (await api.list(NODES)).items if new.is_due(node)]
     if due and not ranges.is_growth(change, settings):
         found.append(
-            f"the Nodes {pod_restarts.list_names(map(meta.name_of, due))} are deleted and recreated, "
-            "one at a time, and their pods are replaced. "
-            "Open connections through a node's tunnel may break once"
+            f"the nodes {pod_restarts.list_names(map(meta.name_of, due))} get new ranges, one at a time, and "
+            "their pods are replaced. Open connections through a node's tunnel may break once"
         )
+        if upstream.uses_upstream(inventory, "kube-apiserver"):
+            found.append(
+                "interruption: upstream's API server cannot change spec.podCIDR, so each Node is deleted and "
+                "recreated. Pods that cannot move leave their Services for that moment, or until the next "
+                "run if this one is interrupted"
+            )
         found += node_by_node.risks(due)
     return found
 

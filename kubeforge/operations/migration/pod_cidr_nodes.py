@@ -1,7 +1,7 @@
-"""Recreates a Node with other podCIDRs, which are immutable.
+"""Gives a Node other podCIDRs: in one write on our API server, and otherwise by recreating it.
 
-The new Node is first saved in a Secret, so that any admin host can create it after an interruption. Whoever
-can write that record directs the administrator's client, and many add-ons may write ConfigMaps in
+For that, the new Node is first saved in a Secret, so that any admin host can create it after an interruption.
+Whoever can write that record directs the administrator's client, and many add-ons may write ConfigMaps in
 kube-system. The objects that the Node owns are detached meanwhile, or the garbage collector would delete
 them.
 """
@@ -15,8 +15,8 @@ from http import HTTPStatus
 
 import msgspec
 
+from control_plane.api import address_reassignment, meta, node_addresses
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
     API_SERVICES,
@@ -54,13 +54,19 @@ class _Record(msgspec.Struct, frozen=True):
     dependents: list[_Dependent]
 
 
+def may_store_objects(api_service: Object) -> bool:
+    """Return whether this is an aggregated API other than those for metrics, which are read-only."""
+    spec = api_service["spec"]
+    return bool(spec.get("service")) and not f".{spec.get('group')}".endswith(".metrics.k8s.io")
+
+
 async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource]:
     """Return the resources that have objects which belong to Nodes. This reads all objects' metadata."""
     groups = json.loads(await api.raw("GET", "/apis"))["groups"]
-    aggregated = {
+    optional = {
         f"{item['spec'].get('group', '')}/{item['spec']['version']}"
         for item in (await api.list(API_SERVICES)).items
-        if item["spec"].get("service")
+        if item["spec"].get("service") and not may_store_objects(item)
     }
     found = {LEASES, CSI_NODES, PODS}
     seen = {(resource.group, resource.resource) for resource in found}
@@ -74,7 +80,7 @@ async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource
                         found.add(resource)
         except api_errors.StatusError as error:
             # A metrics server that is down must not block the change. Any other gap could lose objects.
-            if api_version not in aggregated or error.code not in _DOWN:
+            if api_version not in optional or error.code not in _DOWN:
                 raise
     return found
 
@@ -107,7 +113,32 @@ def _node_references(obj: Object, name: str = "") -> list[Object]:
     ]
 
 
-async def give_new_ranges(
+async def reassign_ranges(
+    api: rest.Client, name: str, target: ranges.Target, *, keeps_previous: bool
+) -> Object | None:
+    """Update the Node if it is due, and return it. Return None if the API server does not allow that.
+
+    With `keeps_previous`, labels list its old ranges.
+
+    Raises: errors.VerifyError, rest.Unavailable, api_errors.StatusError.
+    """
+    for attempts_left in reversed(range(_ATTEMPTS)):
+        nodes = (await api.list(NODES)).items
+        if not target.is_due(node := await api.get(NODES, name)):
+            break
+        moved = _with_ranges(node, target.choose_ranges(node, nodes), keeps_previous=keeps_previous)
+        try:
+            node = await api.update(NODES, moved, params=address_reassignment.PARAMETERS)
+            break
+        except api_errors.StatusError as error:
+            if "may not change podCIDR" in error.message:
+                return None
+            if not attempts_left or not api_errors.is_conflict(error):
+                raise
+    return node
+
+
+async def recreate_with_ranges(
     api: rest.Client,
     name: str,
     target: ranges.Target,
@@ -115,7 +146,7 @@ async def give_new_ranges(
     *,
     keeps_previous: bool,
 ) -> Object:
-    """Recreate the Node if it is due, and return it. With `keeps_previous`, labels list its old ranges.
+    """Recreate the Node if it is due, and return it. The arguments are those of `reassign_ranges`.
 
     Raises: errors.VerifyError, rest.Unavailable, api_errors.StatusError.
     """
@@ -133,28 +164,32 @@ async def give_new_ranges(
         nodes = (await api.list(NODES)).items
         node = await api.get(NODES, name)
         new_node = _with_ranges(node, target.choose_ranges(node, nodes), keeps_previous=keeps_previous)
-        await _replace(api, node, _Record(meta.uid_of(node), new_node, dependents))
+        await _replace(api, node, _Record(meta.uid_of(node), _as_new_object(new_node), dependents))
     raise errors.VerifyError(
         f"the Node {name} could not be recreated, because it keeps changing",
         hint="stop the controller that updates it, and run kubeforge up again",
     )
 
 
-def _with_ranges(node: Object, cidrs: Sequence[str], *, keeps_previous: bool) -> Object:
+def _as_new_object(node: Object) -> Object:
     if finalizers := node["metadata"].get("finalizers"):
         raise errors.VerifyError(
             f"the Node {meta.name_of(node)} has the finalizers {', '.join(finalizers)}",
             hint="remove them, so that it can be recreated, and run kubeforge up again",
         )
+    metadata = {key: value for key, value in node["metadata"].items() if key in _KEPT_METADATA}
+    return {"metadata": metadata, "spec": node["spec"], "status": node["status"]}
+
+
+def _with_ranges(node: Object, cidrs: Sequence[str], *, keeps_previous: bool) -> Object:
     previous = [
         cidr for cidr in node_addresses.routed_pod_cidrs(node) if keeps_previous and cidr not in cidrs
     ]
     labels = {key: value for key, value in meta.labels_of(node).items() if key not in _previous_labels(node)}
-    metadata = {key: value for key, value in node["metadata"].items() if key in _KEPT_METADATA}
     return {
-        "metadata": metadata | {"labels": labels | node_addresses.previous_pod_cidr_labels(previous)},
+        **node,
+        "metadata": node["metadata"] | {"labels": labels | node_addresses.previous_pod_cidr_labels(previous)},
         "spec": {**node["spec"], "podCIDR": cidrs[0], "podCIDRs": list(cidrs)},
-        "status": node["status"],
     }
 
 

@@ -102,6 +102,13 @@ def current_inventory(record: Record | None, wanted: model.Inventory) -> model.I
     return remaining_steps(record, wanted)[0].inventory(wanted) if record else wanted
 
 
+def rewind(record: Record, wanted: model.Inventory) -> Record:
+    """Return the record for a restored datastore, which may lack what the phase's earlier steps have done."""
+    steps = [item.step for item in all_steps(record.changes, wanted) if item.change == record.changes[0]]
+    phase = next(step.phase for step in steps if step.name == record.step)
+    return Record(changes=record.changes, step=next(step.name for step in steps if step.phase == phase))
+
+
 def _changed_again(change: interface.Change) -> errors.ConfigError:
     return errors.ConfigError(
         [f"the change of {change} is not finished, and the inventory has neither the old nor the new values"],

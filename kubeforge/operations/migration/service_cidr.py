@@ -5,7 +5,6 @@ Source: https://kubernetes.io/docs/tasks/network/reconfigure-default-service-ip-
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TypeVar
@@ -13,26 +12,22 @@ from typing import TypeVar
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api import load_balancer_annotations, meta, selectors
+from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.api.resources import NAMESPACES, PODS, SERVICE_CIDRS, SERVICES, GroupVersionResource
+from control_plane.api.resources import PODS, SERVICE_CIDRS, SERVICES
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_session
 from kubeforge.config import dns, families
-from kubeforge.inventory import model
+from kubeforge.inventory import model, upstream
 from kubeforge.operations.migration import interface, pod_restarts, service_moves
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.operations.migration import service_checks as checks
+from kubeforge.operations.service_ips import aliases, targets
 from kubeforge.stages.preflight import cidr_overlaps, facts
 from kubeforge.state import local as states
-from kubeforge.waiting import ProgressTimeout
 
 DEFAULT_SERVICE_CIDR = "kubernetes"
 _CIDR, _DNS = "service_cidr", "dns.address"
 _REPLACEMENT_SECONDS = 120.0
-_WEBHOOK_CONFIGURATIONS = tuple(
-    GroupVersionResource("admissionregistration.k8s.io", "v1", f"{kind.lower()}s", kind, False)
-    for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
-)
 _Result = TypeVar("_Result")
 
 
@@ -138,7 +133,7 @@ class ServiceCidr(interface.Kind):
         name_server = ipaddress.ip_address(change.new[_DNS])
         # Outside service_cidr, it would count as the address of a node-local cache.
         is_left_behind = name_server in old and name_server not in new
-        if is_left_behind and target.is_outdated(service_moves.DNS_SERVICE, name_server):
+        if is_left_behind and target.is_outdated(targets.DNS_SERVICE, name_server):
             yield (
                 f"dns.address {name_server} is in the old service_cidr, so pods would have no DNS; "
                 f"set it to an address in {new.first}"
@@ -146,29 +141,23 @@ class ServiceCidr(interface.Kind):
         services, pods = _call(state, _list_services_and_pods)
         yield from pod_restarts.unmanaged_pod_problems(pods)
         moving = [service for service in services if target.must_move(service)]
-        if names := [meta.key_of(item) for item in moving if _loses_external_ip(item, inventory, target)]:
-            yield (
-                "these LoadBalancer Services would get another external address: "
-                f"{pod_restarts.list_names(names)}; give them another type for the time of the change"
-            )
-        if webhooks := _call(state, lambda api: _find_self_blocking_webhooks(api, moving)):
-            yield (
-                "these admission webhooks would be unreachable while their own Service moves, and block that "
-                f"move: {pod_restarts.list_names(webhooks)}; exclude their namespace with a "
-                "namespaceSelector, or set failurePolicy: Ignore for the time of the change"
-            )
+        needs_detour = _needs_detour(inventory)
+        obstacles = _call(state, lambda api: checks.detour_problems(api, moving)) if needs_detour else []
+        yield from obstacles or _call(
+            state, lambda api: checks.admission_problems(api, moving, target, needs_detour=needs_detour)
+        )
         for service in services:
             for key, address in target.fixed.items():
-                if key != meta.key_of(service) and address in service_moves.cluster_ips(service["spec"]):
+                if key != meta.key_of(service) and address in aliases.cluster_ips(service["spec"]):
                     yield f"Service {meta.key_of(service)} has {address}, which {key} needs; recreate it"
             for before, address in target.successors.items():
-                if before != address and address in service_moves.cluster_ips(service["spec"]):
+                if before != address and address in aliases.cluster_ips(service["spec"]):
                     yield f"Service {meta.key_of(service)} has {address}, which DNS needs; recreate it"
         for network in new.all_networks:
             count = sum(
                 address in network or (address.version == network.version and address in old)
                 for service in services
-                for address in service_moves.cluster_ips(service["spec"])
+                for address in aliases.cluster_ips(service["spec"])
             )
             if count > network.num_addresses - 2:
                 yield f"service_cidr {network} is too small for {count} Services"
@@ -183,17 +172,20 @@ class ServiceCidr(interface.Kind):
         moving = [
             item for item in services if target.must_move(item) and meta.key_of(item) not in target.fixed
         ]
-        for service in filter(_pins_cluster_ip, moving):
+        for service in filter(checks.pins_cluster_ip, moving):
             yield (
                 f"the manifest of Service {meta.key_of(service)} sets clusterIP "
-                f"{service['spec'].get('clusterIP')}, which will change; update or remove that field"
+                f"{service['spec'].get('clusterIP')}, which will change; the API then rejects that manifest "
+                "until you update or remove the field"
             )
-        if names := [
-            meta.key_of(service)
-            for service in moving
-            if service_moves.external_ips(service) or service["spec"].get("externalIPs")
-        ]:
-            yield f"these Services are briefly unreachable from outside: {pod_restarts.list_names(names)}"
+        if _needs_detour(inventory):
+            yield (
+                "upstream's API server cannot change a cluster IP in one write, so each Service is an "
+                "ExternalName Service for a moment, or until the next run if this one is interrupted; pause "
+                "whatever reapplies Services, such as Argo CD or Flux"
+            )
+            if names := [meta.key_of(service) for service in moving if service["spec"].get("externalIPs")]:
+                yield f"these Services are briefly unreachable from outside: {pod_restarts.list_names(names)}"
         if names := [meta.key_of(pod) for pod in pods if pod_restarts.is_static(pod)]:
             yield f"restart these static pods yourself if they use Services: {pod_restarts.list_names(names)}"
 
@@ -209,18 +201,18 @@ def _only_grows(change: interface.Change) -> bool:
 
 def _target(
     change: interface.Change, inventory: model.Inventory, state: states.ClusterState
-) -> service_moves.Target:
+) -> targets.Target:
     settings = inventory.settings
     old, new = families.parse(change.old[_CIDR]), families.parse(change.new[_CIDR])
-    fixed = {service_moves.API_SERVICE: new.first[1]}
+    fixed = {targets.API_SERVICE: new.first[1]}
     successors: dict[families.Address, families.Address] = {}
     old_dns, new_dns = (ipaddress.ip_address(values[_DNS]) for values in (change.old, change.new))
     if settings.dns.provider != "external":
-        fixed[service_moves.DNS_SERVICE] = dns.service_address(dns.DnsSettings(address=new_dns), new.first)
+        fixed[targets.DNS_SERVICE] = dns.service_address(dns.DnsSettings(address=new_dns), new.first)
     elif old_dns in old and new_dns in new and old_dns.version == new_dns.version:
         # The Service is the user's, and may have any name, but pods must still find it.
         successors[old_dns] = new_dns
-    return service_moves.Target(
+    return targets.Target(
         old=old,
         new=new,
         kept=tuple(network for cidr in settings.extra_service_cidrs for network in cidr.all_networks),
@@ -232,79 +224,28 @@ def _target(
     )
 
 
-def _loses_external_ip(service: Object, inventory: model.Inventory, target: service_moves.Target) -> bool:
-    if not service_moves.external_ips(service):
-        return False
-    if inventory.cloud_provider and service_moves.is_metal_service(service):
-        return not target.pins_load_balancers
-    requests = load_balancer_annotations.values_of(
-        meta.annotations_of(service), load_balancer_annotations.THIRD_PARTY_ADDRESSES
-    )
-    return not (requests or service["spec"].get("loadBalancerIP"))
-
-
-def _pins_cluster_ip(service: Object) -> bool:
-    """Return whether a client has set the field. An address that the API server assigns has no manager."""
-    fields = (entry.get("fieldsV1", {}) for entry in service["metadata"].get("managedFields") or ())
-    return any({"f:clusterIP", "f:clusterIPs"} & entry.get("f:spec", {}).keys() for entry in fields)
-
-
-async def _find_self_blocking_webhooks(api: rest.Client, moving: Sequence[Object]) -> list[str]:
-    """Return the webhooks that must admit the move of their own Service.
-
-    The API server cannot call them while that is an ExternalName Service, so it would stay one.
-    """
-    backends, names = {meta.key_of(service): service for service in moving}, []
-    for resource in _WEBHOOK_CONFIGURATIONS:
-        for configuration in (await api.list(resource)).items:
-            for webhook in configuration.get("webhooks") or ():
-                reference = webhook["clientConfig"].get("service") or {}
-                key = meta.ObjectKey(reference.get("namespace", ""), reference.get("name", ""))
-                if key in backends and _guards_move(
-                    webhook, backends[key], await api.get(NAMESPACES, key.namespace)
-                ):
-                    names.append(webhook["name"])
-    return names
-
-
-def _guards_move(webhook: Object, service: Object, namespace: Object) -> bool:
-    """Return whether the move needs this webhook. One with matchConditions may exclude the Service."""
-
-    def selects(field: str, labels: Mapping[str, str]) -> bool:
-        return selectors.from_label_selector(webhook.get(field) or {}).matches(labels)
-
-    if webhook.get("failurePolicy") == "Ignore" or webhook.get("matchConditions"):
-        return False
-    writes = {"UPDATE": meta.labels_of(service), "CREATE": {service_moves.ALIAS_LABEL: meta.name_of(service)}}
-    return selects("namespaceSelector", meta.labels_of(namespace)) and any(
-        {"", "*"} & set(rule["apiGroups"])
-        and {"services", "*", "*/*"} & set(rule["resources"])
-        and {operation, "*"} & set(rule["operations"])
-        and rule.get("scope") != "Cluster"
-        and selects("objectSelector", labels)
-        for rule in webhook.get("rules") or ()
-        for operation, labels in writes.items()
-    )
+def _needs_detour(inventory: model.Inventory) -> bool:
+    return upstream.uses_upstream(inventory, "kube-apiserver")
 
 
 async def _list_services_and_pods(api: rest.Client) -> tuple[list[Object], list[Object]]:
     return (await api.list(SERVICES)).items, (await api.list(PODS)).items
 
 
-def _call(state: states.ClusterState, requests: Callable[[rest.Client], Awaitable[_Result]]) -> _Result:
+def _call(
+    state: states.ClusterState,
+    requests: Callable[[rest.Client], Awaitable[_Result]],
+    patience: api_session.Patience = api_session.Patience.NORMAL,
+) -> _Result:
     """Raises: errors.VerifyError."""
-
-    async def call() -> _Result:
-        async with admin_client.client(state) as api:
-            return await requests(api)
-
-    try:
-        return asyncio.run(call())
-    except (rest.Unavailable, api_errors.StatusError) as error:
-        raise errors.VerifyError(
-            f"the API failed during the change of service_cidr: {admin_client.failure_reason(error)}",
-            hint="check the cluster with kubeforge status, and run the command again",
-        ) from error
+    return api_session.run(
+        state,
+        requests,
+        doing="changing service_cidr",
+        hint="check the cluster with kubeforge status, and run the command again",
+        patience=patience,
+        repeatable=True,
+    )
 
 
 def _move_services(run: interface.Run) -> None:
@@ -317,17 +258,13 @@ def _move_services(run: interface.Run) -> None:
 
     async def move(api: rest.Client) -> None:
         # No Service may give up its address before it can get another.
-        timeout = ProgressTimeout(_REPLACEMENT_SECONDS)
+        hint = "see why with: kubectl describe servicecidrs; then run kubeforge up again"
+        wait = api_session.wait_for(api, _REPLACEMENT_SECONDS, hint=hint)
         while not any(map(is_usable, (await api.list(SERVICE_CIDRS)).items)):
-            if timeout.is_expired:
-                raise errors.VerifyError(
-                    f"no ServiceCIDR for {run.change.new[_CIDR]} is ready",
-                    hint="see why with: kubectl describe servicecidrs; then run kubeforge up again",
-                )
-            await asyncio.sleep(timeout.poll_interval)
+            await wait.sleep(f"no ServiceCIDR for {run.change.new[_CIDR]} is ready")
         await service_moves.move_services(api, target, run.reporter)
 
-    _call(run.state, move)
+    _call(run.state, move, api_session.Patience.LONG)
 
 
 def _replace_default(run: interface.Run) -> None:
@@ -338,8 +275,9 @@ def _replace_default(run: interface.Run) -> None:
     cidrs = run.change.new[_CIDR].split(",")
 
     async def replace(api: rest.Client) -> None:
-        timeout, old_uid = ProgressTimeout(_REPLACEMENT_SECONDS), None
-        while not timeout.is_expired:
+        hint = f"see why with: kubectl describe servicecidr {DEFAULT_SERVICE_CIDR}"
+        wait, old_uid = api_session.wait_for(api, _REPLACEMENT_SECONDS, hint=hint), None
+        while True:
             found = (
                 await api.list(SERVICE_CIDRS, field_selector=f"metadata.name={DEFAULT_SERVICE_CIDR}")
             ).items
@@ -356,14 +294,10 @@ def _replace_default(run: interface.Run) -> None:
             except api_errors.StatusError as error:
                 if error.reason not in ("AlreadyExists", "Conflict", "NotFound"):
                     raise
-            await asyncio.sleep(timeout.poll_interval)
-        raise errors.VerifyError(
-            f"the ServiceCIDR {DEFAULT_SERVICE_CIDR} was not replaced within {_REPLACEMENT_SECONDS:.0f} s",
-            hint=f"see why with: kubectl describe servicecidr {DEFAULT_SERVICE_CIDR}",
-        )
+            await wait.sleep(f"the ServiceCIDR {DEFAULT_SERVICE_CIDR} has not been replaced")
 
     run.reporter.step("", f"replacing the ServiceCIDR {DEFAULT_SERVICE_CIDR}")
-    _call(run.state, replace)
+    _call(run.state, replace, api_session.Patience.LONG)
 
 
 def _replace_pods(run: interface.Run) -> None:
@@ -381,13 +315,14 @@ def _replace_pods(run: interface.Run) -> None:
             lambda pod: is_old(pod) and bool(meta.controller_of(pod)),
             run.reporter.step,
             downtime=run.downtime,
+            stall_seconds=pod_restarts.STALL_SECONDS,
         )
         # These were created or scheduled after the change had started. An eviction would lose them.
         pods = (await api.list(PODS)).items
         for problem in pod_restarts.unmanaged_pod_problems(filter(is_old, pods)):
             run.reporter.note(f"warning: {problem}")
 
-    _call(run.state, replace)
+    _call(run.state, replace, api_session.Patience.LONG)
 
 
 def _release_old_addresses(run: interface.Run) -> None:
@@ -396,4 +331,4 @@ def _release_old_addresses(run: interface.Run) -> None:
         await service_moves.move_services(api, target, run.reporter, keeps_old_ips=False)
         await service_moves.delete_aliases(api)
 
-    _call(run.state, release)
+    _call(run.state, release, api_session.Patience.LONG)

@@ -16,7 +16,7 @@ from cryptography import x509
 from control_plane.api import node_credentials
 from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
-from kubeforge.config import hardening
+from kubeforge.config import api_endpoint, hardening
 from kubeforge.inventory import model
 from kubeforge.stages.pki import bootstrap_tokens, desired_certificates, encryption, kubeconfig, rotation
 from kubeforge.state import local as states
@@ -78,6 +78,20 @@ def check_cas(inventory: model.Inventory, state: states.ClusterState, now: datet
     for path in desired_certificates.CA_COMMON_NAMES:
         if (state.pki_dir / f"{path}.crt").exists():
             reconciler.ensure_ca(path)
+
+
+def with_installed_api(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+    """Return the inventory with the API's address that the machines have. It may ask for another one."""
+    paths = (
+        state.machines_dir / machine.name / desired_certificates.ADMIN.path
+        for machine in inventory.control_plane
+    )
+    texts = (path.read_text() for path in paths if path.exists())
+    urls = [url for text in texts for url in re.findall(r"server: (\S+)", text) if api_endpoint.is_url(url)]
+    if not urls or inventory.api_url in urls:
+        return inventory
+    api = api_endpoint.from_values(api_endpoint.to_values(urls[0], "", ""))
+    return msgspec.structs.replace(inventory, settings=msgspec.structs.replace(inventory.settings, api=api))
 
 
 def issue_admin_kubeconfigs(

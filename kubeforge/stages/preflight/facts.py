@@ -101,6 +101,8 @@ if ! grep -qw overlay /proc/filesystems && ! systemd-detect-virt --quiet --conta
 fi 2>/dev/null
 network=$(ls /etc/cni/net.d 2>/dev/null | grep -E '[.](conf|conflist|json)$' | head -n 1)
 [ -n "$network" ] && echo "network=$network"
+echo cni_types=$($as grep -oE '"type": *"[A-Za-z0-9._-]*"' "/etc/cni/net.d/$network" 2>/dev/null |
+  cut -d '"' -f 4)
 echo pod_ranges=$($as grep -oE '"subnet": *"[^"]*"' /etc/cni/net.d/10-kubeforge.conflist 2>/dev/null |
   cut -d '"' -f 4)
 # The network plugin that the machine was set up with.
@@ -164,6 +166,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `former` is the release that it can roll back to.
     - `foreign` lists files of another Kubernetes, and `settings` third-party service configuration.
     - `network` is the first CNI configuration, and `network_plugin` the configured plugin.
+    - `cni_types` are the plugins that `network` names.
     - `kubelet_client` and `kubelet_server` are the kubelet's certificates in base64.
     - `flags` has the installed services' values for the settings that cannot change.
     - `pod_ranges` are those in which the built-in network gives new pods their addresses.
@@ -200,6 +203,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     foreign: tuple[FoundFile, ...] = ()
     settings: tuple[FoundFile, ...] = ()
     network: str = ""
+    cni_types: tuple[str, ...] = ()
     network_plugin: str = ""
     kubelet_client: str = ""
     kubelet_server: str = ""
@@ -296,6 +300,7 @@ def parse(text: str) -> Facts:
         foreign=tuple(files["foreign"]),
         settings=tuple(files["settings"]),
         network=values.get("network", ""),
+        cni_types=tuple(values.get("cni_types", "").split()),
         network_plugin=values.get("network_plugin", ""),
         kubelet_client=values.get("kubelet_client", ""),
         kubelet_server=values.get("kubelet_server", ""),

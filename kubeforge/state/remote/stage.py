@@ -66,11 +66,11 @@ def update_local_state(
     if was_fetched:
         locator.reject_other_computer(inventory, state)
     if was_fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
-        pki.issue_admin_kubeconfigs(inventory, state, now)
+        pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
         converge.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})
     elif any(
         stored_cert.needs_renewal(now, inventory.settings.pki.renew_before)
         for stored_cert in certificate_files.find_certificates(state.root)
     ):
-        pki.issue_admin_kubeconfigs(inventory, state, now)
+        pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
     return was_fetched

@@ -9,13 +9,21 @@ import threading
 
 import pytest
 
-from control_plane.api import meta
-from control_plane.api.resources import PODS
+from control_plane.api import address_reassignment, meta
+from control_plane.api import errors as api_errors
+from control_plane.api.resources import PODS, SERVICES
 from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.config import families
 from kubeforge.dev import launch
-from kubeforge.operations.migration import interface, kinds, pod_restarts, service_moves, workloads
+from kubeforge.operations.migration import (
+    interface,
+    kinds,
+    pod_restarts,
+    service_moves,
+    workloads,
+)
+from kubeforge.operations.service_ips import detour
 from kubeforge.stages.builtin_objects import admin_client, applying, manifests, pruning
 from kubeforge.state import local as states
 from tests.e2e.cluster import service, workload
@@ -31,6 +39,18 @@ CHANGE = interface.Change(
     new={"service_cidr": NEW, "dns.address": "172.20.0.10"},
 )
 TEMPLATE = {"terminationGracePeriodSeconds": 0, "containers": [{"name": "main", "image": "web"}]}
+
+
+UPSTREAM = {"version": "1.36.2", "components": ["kube-apiserver"]}
+
+
+def alias_name(name):
+    return address_reassignment.alias_names(name)[0]
+
+
+def use_detours(monkeypatch):
+    """Makes the API server ignore the installer's parameter, as upstream's and earlier releases' do."""
+    monkeypatch.setattr(address_reassignment, "PARAMETERS", {})
 
 
 class Site:
@@ -95,6 +115,15 @@ def without_address(item):
     return metadata, {key: value for key, value in item["spec"].items() if not key.startswith("clusterIP")}
 
 
+def assert_allocations_match(site: Site) -> None:
+    allocated = {
+        meta.name_of(item): (item["spec"]["parentRef"]["name"], meta.annotations_of(item))
+        for item in site.get("ipaddresses")["items"]
+    }
+    services = site.get("services", "-A")["items"]
+    assert allocated == {item["spec"]["clusterIP"]: (meta.name_of(item), {}) for item in services}
+
+
 def test_services_move_with_their_fields_and_pods_restart(site: Site) -> None:
     site.kubectl.apply(service("pinned", clusterIP="10.96.0.77"))
     site.kubectl.apply(service("headless", clusterIP="None"))
@@ -117,7 +146,7 @@ def test_services_move_with_their_fields_and_pods_restart(site: Site) -> None:
     for name in ("web", "manual", "kubernetes"):
         assert without_address(after[name]) == without_address(before[name])
         assert ipaddress.ip_address(after[name]["spec"]["clusterIP"]) in ipaddress.ip_network(NEW)
-        alias = service_moves.alias_name(name)
+        alias = alias_name(name)
         assert after[alias]["spec"]["clusterIP"] == before[name]["spec"]["clusterIP"]
         eventually(
             lambda a=alias, n=name: site.endpoints(a) == site.endpoints(n) != [], f"endpoints of {name}"
@@ -132,14 +161,19 @@ def test_services_move_with_their_fields_and_pods_restart(site: Site) -> None:
     assert site.services().keys() == before.keys()
 
 
-def test_move_continues_or_returns_after_an_interruption_at_any_request(site: Site, monkeypatch) -> None:
+@pytest.mark.parametrize("is_detour", [False, True], ids=["one-write", "detour"])
+def test_move_continues_or_returns_after_an_interruption_at_any_request(
+    site: Site, monkeypatch, is_detour
+) -> None:
+    if is_detour:
+        use_detours(monkeypatch)
     before = site.services()["web"]
     raw = rest.Client.raw
 
     def move(old, new, writes):
         async def limited(self, method, *arguments, **options):
             nonlocal writes
-            writes -= method != "GET"
+            writes -= method != "GET" and "dryRun" not in (options.get("params") or {})
             if writes < 0:
                 raise InterruptedError
             return await raw(self, method, *arguments, **options)
@@ -151,10 +185,11 @@ def test_move_continues_or_returns_after_an_interruption_at_any_request(site: Si
             patch.setattr(rest.Client, "raw", limited)
             site.call(lambda api: service_moves.move_services(api, target, progress.SilentReporter()))
 
-    for writes in range(1, 4):
+    for writes in range(1, 4 if is_detour else 2):
         for continues in (True, False):
             with pytest.raises(InterruptedError):
                 move(OLD, NEW, writes)
+            assert is_detour or site.services()["web"]["spec"] == before["spec"]
             if continues:
                 move(OLD, NEW, 100)
                 assert site.services()["web"]["spec"]["clusterIP"].startswith("172.20.")
@@ -162,6 +197,67 @@ def test_move_continues_or_returns_after_an_interruption_at_any_request(site: Si
             site.call(service_moves.delete_aliases)
             after = site.services()["web"]
             assert (without_address(after), after["spec"]) == (without_address(before), before["spec"])
+            assert_allocations_match(site)
+
+
+def test_service_stays_whole_when_it_is_reapplied_after_each_write_in_a_full_quota(
+    site: Site, monkeypatch
+) -> None:
+    pinned = service("pinned", clusterIP="10.96.0.77")
+    site.kubectl.apply(pinned)
+    site.kubectl("create", "quota", "full", "--hard=services=3")
+    site.kubectl.wait("quota/full", "jsonpath={.status.used.services}=3")
+    before, raw = site.services()["web"], rest.Client.raw
+    manifest = service("web", type="NodePort", externalTrafficPolicy="Local", sessionAffinity="ClientIP")
+
+    async def reapply(self, method, path, **options):
+        result = await raw(self, method, path, **options)
+        if method != "GET" and b'"web"' in options["body"]:
+            site.kubectl.apply(manifest)
+            services = site.services()
+            assert without_address(services["web"]) == without_address(before)
+            is_moved = services["web"]["spec"]["clusterIP"] != before["spec"]["clusterIP"]
+            holder = alias_name("web") if is_moved else "web"
+            assert services[holder]["spec"]["clusterIP"] == before["spec"]["clusterIP"]
+            assert site.endpoints(holder)
+        return result
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rest.Client, "raw", reapply)
+        site.act("move", "before")
+    assert site.services()["web"]["spec"]["clusterIP"].startswith("172.20.")
+    assert_allocations_match(site)
+    with pytest.raises(api_errors.StatusError, match="may not change once set"):
+        site.call(
+            lambda api: api.patch(
+                SERVICES, "pinned", pinned, "default", patch_type=rest.APPLY, field_manager="flux", force=True
+            )
+        )
+
+
+@pytest.mark.parametrize("is_reapplied", [False, True])
+def test_detour_that_an_earlier_release_left_is_finished(site: Site, monkeypatch, is_reapplied: bool) -> None:
+    manifest = service("plain", type="ClusterIP")
+    site.kubectl.apply(manifest)
+    address, create = site.services()["plain"]["spec"]["clusterIP"], rest.Client.create
+
+    async def interrupt_alias(self, resource, body, *arguments, **options):
+        if body["metadata"]["name"] == alias_name("plain"):
+            raise InterruptedError
+        return await create(self, resource, body, *arguments, **options)
+
+    with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+        use_detours(patch)
+        patch.setattr(rest.Client, "create", interrupt_alias)
+        site.act("move", "before")
+    assert site.services()["plain"]["spec"]["type"] == "ExternalName"
+    if is_reapplied:
+        site.kubectl.apply(manifest)
+    site.act("move", "before")
+    plain, alias = (site.services()[name] for name in ("plain", alias_name("plain")))
+    assert plain["spec"]["clusterIP"].startswith("172.20.") and alias["spec"]["clusterIP"] == address
+    assert detour.ANNOTATION not in meta.annotations_of(plain) and "externalName" not in plain["spec"]
+    assert_allocations_match(site)
 
 
 def test_tenant_cannot_make_the_administrator_write_a_spec(site: Site) -> None:
@@ -169,7 +265,7 @@ def test_tenant_cannot_make_the_administrator_write_a_spec(site: Site) -> None:
     saved = {"spec": spec, "managed_fields": [], "earlier_ips": [], "pinned_external_ips": []}
     for name, text in (("forged", json.dumps(saved)), ("damaged", "{")):
         item = service(name, type="ExternalName", externalName="example.com")
-        item["metadata"]["annotations"] = {service_moves.SAVED_ANNOTATION: text}
+        item["metadata"]["annotations"] = {detour.ANNOTATION: text}
         site.kubectl.apply(item)
     before = site.services()
     site.act("move", "before")
@@ -180,10 +276,11 @@ def test_tenant_cannot_make_the_administrator_write_a_spec(site: Site) -> None:
 
 @pytest.mark.parametrize("thief", ["before-web", "when-web-is-done"])
 def test_old_address_that_another_service_took_is_taken_back(site: Site, monkeypatch, thief: str) -> None:
+    use_detours(monkeypatch)
     address, create = site.services()["web"]["spec"]["clusterIP"], rest.Client.create
 
     async def interrupt_alias(self, resource, body, *arguments, **options):
-        if body["metadata"]["name"] == service_moves.alias_name("web"):
+        if body["metadata"]["name"] == alias_name("web"):
             raise InterruptedError
         return await create(self, resource, body, *arguments, **options)
 
@@ -193,7 +290,7 @@ def test_old_address_that_another_service_took_is_taken_back(site: Site, monkeyp
     site.kubectl.apply(service(thief, clusterIP=address))
     site.act("move", "before")
     holders = [name for name, item in site.services().items() if item["spec"]["clusterIP"] == address]
-    assert holders == [service_moves.alias_name("web")]
+    assert holders == [alias_name("web")]
 
 
 def test_service_that_a_policy_would_not_let_return_is_not_touched(site: Site) -> None:
@@ -207,9 +304,10 @@ def test_service_that_a_policy_would_not_let_return_is_not_touched(site: Site) -
         item = {"kind": kind, "metadata": {"name": "no-node-ports"}, "spec": spec}
         site.kubectl.apply({"apiVersion": "admissionregistration.k8s.io/v1", **item})
     before = site.services()["web"]
+    eventually(lambda: "no-node-ports" in "".join(KIND.problems(CHANGE, site.inventory, site.state, {})))
     with pytest.raises(errors.VerifyError, match=r"default/web.*no-node-ports"):
         site.act("move", "before")
-    assert site.services()["web"] == before
+    assert site.services()["web"] == before and alias_name("web") not in site.services()
 
 
 def test_pod_without_a_controller_that_came_later_is_kept(site: Site) -> None:
@@ -239,19 +337,27 @@ def test_removed_range_that_is_still_in_use_is_pruned_once(site: Site) -> None:
     assert meta.is_deleting(site.get("servicecidr", "extra")) and "extra" not in unwanted()
 
 
-def test_what_would_be_lost_blocks_the_change(site: Site) -> None:
+def test_what_would_be_lost_blocks_the_change(site: Site, tmp_path) -> None:
     site.kubectl("run", "bare", "--image=web")
     site.kubectl.wait("pod/bare", "condition=Ready")
     site.kubectl.apply(service("taken", clusterIP="172.20.0.10"))
     site.kubectl.apply(service("outside", type="LoadBalancer", loadBalancerClass="example.com/other"))
     status = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.8"}]}}}
     site.kubectl("patch", "service/outside", "--subresource=status", "--type=merge", "-p", json.dumps(status))
-    bare, outside, taken = KIND.problems(CHANGE, site.inventory, site.state, {})
-    assert "default/bare" in bare and "default/outside" in outside
+    site.kubectl("create", "quota", "full", "--hard=services=4")
+    site.kubectl.wait("quota/full", "jsonpath={.status.used.services}=4")
+    bare, taken = KIND.problems(CHANGE, site.inventory, site.state, {})
+    assert "default/bare" in bare
+    on_upstream = load_inventory(tmp_path, service_cidr=NEW, upstream=UPSTREAM)
+    _, outside, quota, _ = KIND.problems(CHANGE, on_upstream, site.state, {})
+    assert "these Services: default/outside, default/web;" in outside
+    assert "default/full" in quota and "raise services to 7" in quota
     assert "default/taken has 172.20.0.10, which kube-system/kube-dns needs" in taken
 
 
-def test_webhook_that_would_lock_out_its_own_service_blocks_the_change(site: Site) -> None:
+def test_webhook_that_would_lock_out_its_own_service_blocks_the_change(site: Site, tmp_path) -> None:
+    site.inventory = load_inventory(tmp_path, service_cidr=NEW, upstream=UPSTREAM)
+
     def webhook(name, operation="UPDATE", resource="services", backend="web", **fields):
         rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": [operation], "resources": [resource]}
         return {
@@ -305,9 +411,13 @@ def test_dns_address_must_leave_the_old_range_too(site: Site, tmp_path) -> None:
     assert problems("10.96.0.53", extra_service_cidrs=[OLD])
 
 
-def test_plan_names_services_whose_external_ips_are_interrupted(site: Site) -> None:
+def test_plan_names_services_whose_external_ips_are_interrupted(site: Site, tmp_path) -> None:
     site.kubectl.apply(service("edge", externalIPs=["192.0.2.7"]))
-    (risk,) = KIND.risks(CHANGE, site.inventory, site.state)
+    assert not list(KIND.risks(CHANGE, site.inventory, site.state))
+    write, risk = KIND.risks(
+        CHANGE, load_inventory(tmp_path, service_cidr=NEW, upstream=UPSTREAM), site.state
+    )
+    assert "cannot change a cluster IP in one write" in write
     assert risk.endswith("briefly unreachable from outside: default/edge")
 
 
@@ -439,6 +549,7 @@ def test_workload_that_wants_fewer_pods_now_is_not_waited_for(site: Site, ending
 def test_service_never_loses_its_external_ips_which_admission_might_not_give_back(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    use_detours(monkeypatch)
     site.kubectl.apply(service("outside", externalIPs=["192.0.2.80"]))
     before, stored, update = site.services()["outside"], [], rest.Client.update
 

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import address_reassignment, meta, node_addresses
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, node_addresses
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
@@ -172,6 +172,12 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
 Start = Callable[[int], Site]
 
 
+@pytest.fixture
+def recreates_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the API server ignore the installer's parameter, as upstream's does."""
+    monkeypatch.setattr(address_reassignment, "PARAMETERS", {})
+
+
 def test_nodes_move_to_a_new_pod_cidr_and_no_workload_is_down(start: Start) -> None:
     site = start(3)
     first, _, cordoned = site.names
@@ -182,6 +188,7 @@ def test_nodes_move_to_a_new_pod_cidr_and_no_workload_is_down(start: Start) -> N
     site.add_budget("pinned")
     site.add_workload("agent")
     site.add_workload("on-host", hostNetwork=True)
+    node_uids = set(map(meta.uid_of, site.nodes().values()))
     on_host = set(map(meta.uid_of, site.pods("on-host")))
     assert site.problems(MOVE) == ""
     assert f"stay cordoned, so replaced pods that can only run there will not start: {cordoned}" in "".join(
@@ -192,6 +199,7 @@ def test_nodes_move_to_a_new_pod_cidr_and_no_workload_is_down(start: Start) -> N
     site.assert_moved_to(NEW)
     assert [site.ready(app) for app in ("web", "pinned", "tolerant", "agent")] == [2, 2, 1, 3]
     assert set(map(meta.uid_of, site.pods("on-host"))) == on_host
+    assert set(map(meta.uid_of, site.nodes().values())) == node_uids
     assert [name for name, node in site.nodes().items() if node["spec"].get("unschedulable")] == [cordoned]
 
 
@@ -211,7 +219,7 @@ def test_single_node_gets_another_mask_size_within_its_pod_disruption_budget(sta
 
 def kill_at_write(monkeypatch: pytest.MonkeyPatch, is_last: Callable[[str, Any], bool]) -> None:
     """Ends the run after a write for which `is_last` is true. It gets the verb and the resource."""
-    for verb in ("create", "patch", "delete"):
+    for verb in ("create", "update", "patch", "delete"):
         original = getattr(rest.Client, verb)
 
         async def send(
@@ -225,6 +233,7 @@ def kill_at_write(monkeypatch: pytest.MonkeyPatch, is_last: Callable[[str, Any],
         monkeypatch.setattr(rest.Client, verb, send)
 
 
+@pytest.mark.usefixtures("recreates_nodes")
 def test_recreated_node_keeps_everything_after_a_kill_at_any_write(start: Start) -> None:
     site = start(1)
     [name] = site.names
@@ -260,6 +269,7 @@ def test_recreated_node_keeps_everything_after_a_kill_at_any_write(start: Start)
     assert was_missing
 
 
+@pytest.mark.usefixtures("recreates_nodes")
 def test_reversal_gives_an_interrupted_node_its_range_back_and_keeps_its_pods(start: Start) -> None:
     site = start(1)
     [name] = site.names
@@ -281,6 +291,7 @@ def _kill_after_node_deletion(site: Site, change: interface.Change) -> None:
         site.act(change)
 
 
+@pytest.mark.usefixtures("recreates_nodes")
 def test_kubelet_that_registers_first_chooses_neither_its_range_nor_its_taints(start: Start) -> None:
     site = start(1)
     [name] = site.names
@@ -300,6 +311,7 @@ def test_kubelet_that_registers_first_chooses_neither_its_range_nor_its_taints(s
     assert taint in spec["taints"] and spec["unschedulable"]
 
 
+@pytest.mark.usefixtures("recreates_nodes")
 def test_objects_of_other_users_do_not_steer_or_block_the_recreation(start: Start) -> None:
     site = start(1)
     [name] = site.names
@@ -325,11 +337,11 @@ def test_every_resource_with_dependents_is_found(start: Start, monkeypatch: pyte
     _serve(site, stable, alpha)
     owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": meta.uid_of(node)}
     site.call(lambda api: api.create(alpha, {"metadata": {"name": "a", "ownerReferences": [owner]}}))
-    down = {"group": "down.example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}
+    down = {"group": "down.metrics.k8s.io", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}
     down |= {"service": {"namespace": "default", "name": "missing"}, "insecureSkipTLSVerify": True}
-    api_service = {"metadata": {"name": "v1.down.example.com"}, "spec": down}
+    api_service = {"metadata": {"name": "v1.down.metrics.k8s.io"}, "spec": down}
     site.call(lambda api: api.create(API_SERVICES, api_service))
-    eventually(lambda: b"down.example.com" in site.call(lambda api: api.raw("GET", "/apis")))
+    eventually(lambda: b"down.metrics.k8s.io" in site.call(lambda api: api.raw("GET", "/apis")))
     original, failures = rest.Client.list, [api_errors.service_unavailable("overloaded")]
 
     async def fail_once(self: Any, resource: Any, *args: Any, **options: Any) -> Any:
@@ -380,7 +392,15 @@ def test_obstacles_and_risks_are_named_and_growing_touches_nothing(
         site.call(lambda api, policy=policy: api.create(NETWORK_POLICIES, policy, "default"))
     assert "pods: default/except-old, default/old;" in "".join(KIND.risks(MOVE, site.inventory, site.state))
     assert "no controller would recreate them: default/bare" in site.problems(MOVE)
+    assert "finalizers" not in site.problems(MOVE)
+    site.use_settings("upstream: {version: 1.36.2, components: [kube-apiserver]}")
+    down = {"group": "example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}
+    down |= {"service": {"namespace": "default", "name": "missing"}, "insecureSkipTLSVerify": True}
+    site.call(lambda api: api.create(API_SERVICES, {"metadata": {"name": "v1.example.com"}, "spec": down}))
     assert f"have finalizers: {second}" in site.problems(MOVE)
+    assert "when it is recreated: v1.example.com;" in site.problems(MOVE)
+    assert "leave their Services" in "".join(KIND.risks(MOVE, site.inventory, site.state))
+    site.call(lambda api: api.delete(API_SERVICES, "v1.example.com"))
 
     growth = interface.Change(kind="pod_cidr", old=MOVE.old, new=MOVE.old | {"pod_cidr": "10.128.0.0/13"})
     site.use_settings("network: {plugin: flannel}")

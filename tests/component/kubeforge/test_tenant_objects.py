@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.api import meta
+from control_plane.api import address_reassignment, meta
 from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS, SECRETS, SERVICE_CIDRS, SERVICES
 from control_plane.client.rest import Client
 from kubeforge import api_session, progress
@@ -83,7 +83,12 @@ async def test_pod_with_two_pdbs_does_not_keep_others_from_being_evicted(api: Cl
     assert meta.is_deleting(await api.get(PODS, "b", "default"))
 
 
-async def test_large_services_do_not_stop_a_cidr_change(api: Client, capsys: Any) -> None:  # noqa: F811
+async def test_large_services_do_not_stop_a_cidr_change(
+    api: Client,  # noqa: F811
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(address_reassignment, "PARAMETERS", {})  # Only the detour saves the spec.
     many = [{"name": f"rtp-{number}", "port": number} for number in range(10000, 11500)]
     padding = {"a": random.Random(0).randbytes(131_000).hex()}
     addresses = {}

@@ -116,6 +116,8 @@ class ResourceQuota(plugin.Plugin):
         group, resource = attributes.group, attributes.resource
         if not namespace or obj is None or (group, resource) == ("", "namespaces"):
             return
+        if attributes.context.reassigns_addresses:
+            return  # The installer's temporary alias of a Service must not depend on a tenant's quota.
         store = self._object_cache.store
         names_needed, scopes_needed = self._limited_names_and_scopes(attributes, obj)
         matching_quotas = []

@@ -14,7 +14,7 @@ import random
 import uuid
 from collections.abc import Iterator
 
-from control_plane.api import meta
+from control_plane.api import address_reassignment, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import KeyExists, Store
 from control_plane.lib.clock import Clock
@@ -24,6 +24,8 @@ CIDR_PREFIX = "servicecidrs"
 MANAGED_BY = "ipaddress.kubernetes.io/managed-by"
 FAMILY = "ipaddress.kubernetes.io/ip-family"
 CONTROLLER = "ipallocator.k8s.io"
+#: Names a second Service in the parent's namespace that has the address, while one of the two moves.
+SHARED_WITH = "kubeforge.io/shared-with"
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -35,6 +37,27 @@ _MAX_TRIES = 70_000
 
 class AllocationError(Exception):
     """An allocation failed. The message is upstream's."""
+
+
+class _HoldersChanged(Exception):
+    """An address needs the other kind of release: it is shared, or no longer is."""
+
+
+def _holders(ip_address: Object, namespace: str) -> list[str]:
+    """Returns the names of the Services in a namespace to which an IPAddress is allocated."""
+    reference = (ip_address.get("spec") or {}).get("parentRef") or {}
+    if reference.get("namespace") != namespace:
+        return []
+    return list(filter(None, (reference.get("name"), meta.annotations_of(ip_address).get(SHARED_WITH))))
+
+
+def _with_holders(ip_address: Object, parent: str, second: str = "") -> Object:
+    metadata = {key: value for key, value in ip_address["metadata"].items() if key != "annotations"}
+    annotations = {key: text for key, text in meta.annotations_of(ip_address).items() if key != SHARED_WITH}
+    if annotations := annotations | ({SHARED_WITH: second} if second else {}):
+        metadata["annotations"] = annotations
+    reference = {**ip_address["spec"]["parentRef"], "name": parent}
+    return {**ip_address, "metadata": metadata, "spec": {"parentRef": reference}}
 
 
 def family_name(address: Address | Network) -> str:
@@ -108,6 +131,31 @@ class AddressAllocator:
                 return
         raise AllocationError("the provided network does not match the current range")
 
+    async def allocate_or_share(self, address: Address, namespace: str, name: str) -> bool:
+        """Allocates an address that the Service's alias may have, or the other way around.
+
+        Returns False if the Service already held it. Raises: AllocationError.
+        """
+        is_new = True
+
+        async def add_holder(obj: Object | None, revision: int) -> Object:
+            nonlocal is_new
+            assert obj is not None
+            holders = _holders(obj, namespace)
+            is_new = name not in holders
+            if not is_new:
+                return obj
+            if len(holders) != 1 or not address_reassignment.may_share(holders[0], name):
+                raise AllocationError("provided IP is already allocated")
+            return _with_holders(obj, holders[0], name)
+
+        try:
+            await self._store.update(PREFIX, "", str(address), add_holder)
+        except KeyError:
+            await self.allocate(address, namespace, name, dry_run=False)
+            return True
+        return is_new
+
     async def allocate_next(self, namespace: str, name: str, *, dry_run: bool) -> Address:
         """Allocates any free address.
 
@@ -149,12 +197,28 @@ class AddressAllocator:
         }
 
     async def release(self, address: Address, namespace: str, name: str) -> None:
-        """Releases the address if this Service holds it."""
+        """Releases the address if this Service holds it. A shared one stays with its other holder."""
 
-        async def require_ownership(obj: Object, revision: int) -> None:
-            reference = (obj.get("spec") or {}).get("parentRef") or {}
-            if (reference.get("namespace"), reference.get("name")) != (namespace, name):
+        def other_holders(obj: Object) -> list[str]:
+            if name not in (holders := _holders(obj, namespace)):
                 raise KeyError(str(address))
+            return [holder for holder in holders if holder != name]
+
+        async def require_sole_holder(obj: Object, revision: int) -> None:
+            if other_holders(obj):
+                raise _HoldersChanged
+
+        async def hand_over(obj: Object | None, revision: int) -> Object:
+            assert obj is not None
+            if not (others := other_holders(obj)):
+                raise _HoldersChanged
+            return _with_holders(obj, others[0])
 
         with contextlib.suppress(KeyError):  # There is nothing to release.
-            await self._store.delete(PREFIX, "", str(address), require_ownership)
+            while True:
+                with contextlib.suppress(_HoldersChanged):
+                    await self._store.delete(PREFIX, "", str(address), require_sole_holder)
+                    return
+                with contextlib.suppress(_HoldersChanged):
+                    await self._store.update(PREFIX, "", str(address), hand_over)
+                    return

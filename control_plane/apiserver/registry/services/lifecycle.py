@@ -137,7 +137,7 @@ class ServiceLifecycle:
             await self.port_allocator.release(allocations.freed_ports if succeeded else allocations.new_ports)
 
         try:
-            await self._allocate_addresses(obj, spec, old_spec, allocations, dry_run)
+            await self._allocate_addresses(context, obj, spec, old_spec, allocations)
             await self._allocate_ports(obj, spec, old_spec, allocations, dry_run)
         except BaseException:
             await commit_or_roll_back(False)
@@ -145,9 +145,15 @@ class ServiceLifecycle:
         return commit_or_roll_back
 
     async def _allocate_addresses(
-        self, obj: Object, spec: Object, old_spec: Object | None, allocations: _Allocations, dry_run: bool
+        self,
+        context: RequestContext,
+        obj: Object,
+        spec: Object,
+        old_spec: Object | None,
+        allocations: _Allocations,
     ) -> None:
         namespace, name = meta.key_of(obj)
+        dry_run, is_reassigned = context.dry_run, context.reassigns_addresses
         old_ips = allocated_cluster_ips(old_spec) if old_spec is not None else []
         if needs_cluster_ip(spec):
             addresses = list(spec.get("clusterIPs") or [])
@@ -157,7 +163,7 @@ class ServiceLifecycle:
                 requested_ip = addresses[index]
                 if requested_ip and requested_ip in old_ips:
                     continue
-                if index < len(old_ips) and requested_ip:
+                if index < len(old_ips) and requested_ip and not is_reassigned:
                     continue  # Validation refuses a change of an address with a clear message.
                 allocator = self.address_allocators[family]
                 try:
@@ -165,7 +171,10 @@ class ServiceLifecycle:
                         address = validation_names.parse_ip(requested_ip)
                         if address is None:
                             continue  # Validation reports this.
-                        await allocator.allocate(address, namespace, name, dry_run=dry_run)
+                        if not is_reassigned or dry_run:
+                            await allocator.allocate(address, namespace, name, dry_run=dry_run)
+                        elif not await allocator.allocate_or_share(address, namespace, name):
+                            continue  # An earlier request allocated it, so a failure must not release it.
                     else:
                         address = await allocator.allocate_next(namespace, name, dry_run=dry_run)
                 except AllocationError as error:

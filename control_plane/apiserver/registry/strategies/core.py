@@ -288,6 +288,7 @@ STRATEGIES = {
         prepare_status=(prepare_node_status_update,),
         validate=nodes.validate_node,
         validate_update=nodes.validate_node_update,
+        with_reassigned_addresses=nodes.with_reassigned_addresses,
         validate_status=nodes.validate_node_status_update,
         keeps_status_on_create=True,
         fields=node_selectable_fields,

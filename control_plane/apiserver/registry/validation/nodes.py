@@ -74,6 +74,14 @@ def _validate_node_status(obj: Object) -> list[FieldError]:
     return field_errors
 
 
+def with_reassigned_addresses(new: Object, old: Object) -> Object:
+    """Returns the old Node without podCIDRs, so that it can get any valid ones. They cannot be removed."""
+    if not (new.get("spec") or {}).get("podCIDRs"):
+        return old
+    spec = {key: value for key, value in (old.get("spec") or {}).items() if not key.startswith("podCIDR")}
+    return {**old, "spec": spec}
+
+
 def validate_node_update(new: Object, old: Object) -> list[FieldError]:
     field_errors = common.newly_introduced_errors(validate_node, new, old)
     _validate_node_addresses(new, field_errors)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from control_plane.api import address_reassignment
 from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.services import ServicePort
@@ -54,3 +55,13 @@ def test_conflicting_node_port_has_one_owner() -> None:
     assert claims.resolve_conflicts(B, service_ports_with(ip="b", node_port=30080))[0] == service_ports_with(
         ip="b"
     )
+
+
+def test_alias_gets_a_shared_cluster_ip_only_once_its_service_has_moved() -> None:
+    alias, shared = ObjectKey("ns", address_reassignment.alias_names(A.name)[0]), service_ports_with(ip="x")
+    claims = FrontendOwners()
+    assert claims.resolve_conflicts(alias, shared) == (shared, set())
+    assert claims.resolve_conflicts(A, shared) == (shared, {alias})
+    assert claims.resolve_conflicts(alias, shared) == ((), set())
+    assert claims.resolve_conflicts(A, service_ports_with(ip="y"))[1] == {alias}
+    assert claims.resolve_conflicts(alias, shared) == (shared, set())

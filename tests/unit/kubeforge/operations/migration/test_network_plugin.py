@@ -12,8 +12,9 @@ from kubeforge.config import network_plugins
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.inventory.features import table
-from kubeforge.operations.migration import interface, kinds, schedule
+from kubeforge.operations.migration import interface, kinds, network_plugin, schedule
 from kubeforge.operations.migration import network_plugin_addresses as addresses
+from kubeforge.operations.migration import network_plugin_checks as checks
 from kubeforge.stages.converge import firewall
 from kubeforge.stages.preflight import facts, immutable_settings
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
@@ -154,3 +155,60 @@ def test_one_node_cannot_put_commands_or_the_others_addresses_into_the_routes() 
         "n2": ("10.244.2.0/24",),
     }
     assert list(plan.misplaced_tunnels(nodes[0]).values()) == ["10.244.1.0"]
+
+
+def test_down_also_removes_a_plugin_that_the_inventory_no_longer_names(tmp_path: Path) -> None:
+    wanted = load_inventory(tmp_path, network={"plugin": "calico"})
+    (feature,) = (item for item in network_features.TUNNELS if item.name == "network-migration")
+    for installed, is_cleaned in (("flannel", True), ("calico", False)):
+        inventory = network_plugin.with_both_plugins(wanted, {"w1": _facts(installed)})
+        assert feature.runs(inventory, inventory.workers[0]) == is_cleaned
+
+
+def test_chained_plugin_of_a_service_mesh_blocks_the_change() -> None:
+    plain, meshed = (facts.parse(f"cni_types=bridge host-local portmap {more}") for more in ("", "istio-cni"))
+    assert not list(checks.chained_plugin_problems({"w1": plain}))
+    (problem,) = checks.chained_plugin_problems({"w1": plain, "w2": meshed})
+    assert "plugins istio-cni on w2;" in problem
+
+
+@pytest.mark.parametrize(
+    ("node_count", "pod_fields", "allowed", "is_blocked"),
+    [
+        pytest.param(1, {}, 1, True, id="single-node"),
+        pytest.param(1, {}, 2, False, id="lenient-pdb"),
+        pytest.param(1, {"tolerations": [{"operator": "Exists"}]}, 1, False, id="tolerates-the-cordon"),
+        pytest.param(2, {}, 1, False, id="other-node"),
+        pytest.param(
+            2, {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}, 1, True, id="local-volume"
+        ),
+    ],
+)
+def test_pdb_of_pods_that_cannot_move_blocks_the_change(
+    tmp_path: Path, node_count: int, pod_fields: dict, allowed: int, is_blocked: bool
+) -> None:
+    nodes, metadata = [_node(number) for number in range(node_count)], {"namespace": "shop", "name": "web"}
+    pod = {
+        "metadata": metadata,
+        "spec": {"nodeName": "n0", **pod_fields},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+    }
+    term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n0"]}]}
+    volume = {
+        "claimRef": {"namespace": "shop", "name": "data"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+    }
+    cluster = checks.Cluster(
+        nodes=nodes,
+        pods=[pod, pod],
+        policies=[],
+        old_objects=[],
+        custom_objects=[],
+        plan=addresses.plan_without_calico(nodes),
+        budgets=[{"metadata": metadata, "spec": {"selector": {}}, "status": {"disruptionsAllowed": allowed}}],
+        volumes=[{"spec": volume}],
+    )
+    problems = checks.problems(
+        "kubeforge", load_inventory(tmp_path, network={"plugin": "flannel"}), cluster, []
+    )
+    assert ("PodDisruptionBudget shop/web" in "".join(problems)) == is_blocked

@@ -16,10 +16,12 @@ from kubeforge.operations.migration import interface, kinds, pod_restarts, recor
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.converge import selection
 from kubeforge.stages.pki import apiserver_sans
+from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import facts, immutable_settings
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
 from kubeforge.state.remote import archive
+from kubeforge.state.remote import stage as remote_state
 from kubeforge.workflows import migration, pipeline
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
 
@@ -188,6 +190,7 @@ def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted
 
     record.write(interrupted.state, record.Record(changes=(API,), step="remove"))
     monkeypatch.setattr(migration, "_run_step", lambda *_: None)
+    monkeypatch.setattr(migration, "_back_up", lambda *_: None)
     output = io.StringIO()
     context = msgspec.structs.replace(interrupted, reporter=progress.PlainReporter(output))
     with pytest.raises(errors.VerifyError):
@@ -209,6 +212,7 @@ def test_follow_ups_are_reported_if_a_later_change_stops(
     changes = (API, SERVICES) if is_recorded else (API,)
     record.write(interrupted.state, record.Record(changes=changes, step="remove"))
     monkeypatch.setattr(migration, "_run_step", run_step)
+    monkeypatch.setattr(migration, "_back_up", lambda *_: None)
     monkeypatch.setattr(migration, "require_possible", lambda *_: None)
     monkeypatch.setattr(migration.pki, "issue_admin_kubeconfigs", lambda *_: None)
     output = io.StringIO()
@@ -218,6 +222,42 @@ def test_follow_ups_are_reported_if_a_later_change_stops(
     with pytest.raises(errors.KubeforgeError, match="is down" if is_recorded else "restarts pods"):
         migration.run(context, inventory, None, stages, consent=migration.Consent.STARTED)
     assert output.getvalue().count("--server=https://10.88.0.9:6443") == 1
+
+
+def test_restore_rewinds_to_the_start_of_the_phase(tmp_path) -> None:
+    wanted = load_inventory(tmp_path, service_cidr=NEW)
+    for step, rewound in (("add", "add"), ("restart", "move"), ("remove", "remove")):
+        assert schedule.rewind(record.Record(changes=(SERVICES,), step=step), wanted).step == rewound
+
+
+def test_every_step_has_a_backup_that_fits_it(tmp_path, interrupted, monkeypatch) -> None:
+    def save(inventory, state, file, progress):
+        saved.append((record.read(state).step, file.name.partition("-")[0]))
+
+    saved, wanted = [], load_inventory(tmp_path, network={"plugin": "calico"})
+    change = interface.Change(
+        kind="network.plugin", old={"network.plugin": "flannel"}, new={"network.plugin": "calico"}
+    )
+    record.write(interrupted.state, record.Record(changes=(change,), step="prepare"))
+    monkeypatch.setattr(migration, "_run_step", lambda *_: None)
+    monkeypatch.setattr(migration.datastore, "save", save)
+    monkeypatch.setattr(
+        migration.control_plane_replacement,
+        "run",
+        lambda context, inventory, *_, **__: pipeline.run(context, inventory, ()),
+    )
+    migration.run(interrupted, wanted, None, consent=migration.Consent.ANY)
+    assert saved == [("connect", "during"), ("switch", "during"), ("remove", "after")]
+
+
+def test_new_admin_host_uses_the_address_that_the_machines_have(tmp_path) -> None:
+    state, now = states.ClusterState(tmp_path / "state"), datetime.datetime.now(datetime.UTC)
+    pki.run(load_inventory(tmp_path), state, now)
+    for path in (state.super_admin_kubeconfig, state.root / "admin.conf"):
+        path.unlink()
+    state.revision_file.touch()
+    remote_state.update_local_state(load_inventory(tmp_path, api={"vip": "10.88.0.8"}), state, (), now)
+    assert "server: https://10.88.0.9:6443" in state.super_admin_kubeconfig.read_text()
 
 
 def test_limit_is_refused(tmp_path, interrupted) -> None:
