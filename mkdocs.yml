@@ -33,6 +33,7 @@ nav:
       - cloud.md
   - Operations:
       - operate.md
+      - plan.md
       - guarantees.md
       - upgrade.md
       - migrations.md

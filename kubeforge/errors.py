@@ -9,7 +9,7 @@ The command line prints the message and the hint, never a traceback; that goes i
 | 1 | a bug in KubeForge |
 | 2 | `plan`: there is something to do |
 | 3 | the inventory or the cluster settings are wrong |
-| 4 | a machine is unreachable or fails preflight checks |
+| 4 | a machine is unreachable or fails preflight checks, or a change would harm a workload |
 | 5 | machines could not be provisioned |
 | 6 | the bundle could not be built |
 | 7 | converging failed on a machine |

@@ -16,6 +16,9 @@ from kubeforge import __version__, errors, progress
 from kubeforge.cli import common, output, scope, signals, version
 from kubeforge.inventory import load
 from kubeforge.inventory.model import Inventory
+from kubeforge.operations.effects import assessment, changes, guard
+from kubeforge.operations.effects import report as effects_report
+from kubeforge.operations.effects.model import Effects
 from kubeforge.operations.rehearsal import configuration, report, runner
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -52,9 +55,13 @@ def plan(
             "--allow-pod-restarts", help="Also show the steps that give existing nodes a new CIDR mask size."
         ),
     ] = False,
+    packages: Annotated[
+        bool,
+        typer.Option("--packages", help="Also show what the reboots of `up --packages` would do to pods."),
+    ] = False,
 ) -> None:
-    """Show what `up` would change on each machine. Exits with 0 if there is nothing to do, otherwise with
-    2."""
+    """Show what `up` would do to workloads, and change on each machine. Exits with 0 if there is nothing to
+    do, otherwise with 2."""
     cluster_inventory, state = common.open_cluster(inventory)
     load.reject_invalid_values(cluster_inventory)
     common.warn_about_unused_variables(cluster_inventory)
@@ -80,6 +87,11 @@ def plan(
                 scope=run_scope,
                 allows_pod_restarts=allow_pod_restarts,
             )
+            if packages:
+                result = _with_os_updates(result, cluster_inventory)
+            if result.disruption.concerns_pods:
+                view.step("", "checking the effect on workloads")
+            effects = assessment.assess(state, cluster_inventory, result.disruption)
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
         finally:
             view.close()
@@ -92,6 +104,7 @@ def plan(
     )
     if is_json:
         document = _plan_as_json(cluster_inventory.settings.name, result, diffs)
+        document["effects"] = effects_report.document(effects)
         output.print_json(
             document | ({"rehearsal": msgspec.to_builtins(rehearsal_result)} if rehearsal_result else {})
         )
@@ -104,6 +117,8 @@ def plan(
             markup=False,
             soft_wrap=True,
         )
+    if not result.is_empty and assessment.is_installed(state):
+        _print_effects(effects)
     for machine in result.machines:
         _print_plan_items(machine.name, machine.items, diffs)
     _print_plan_items(f"cluster {cluster_inventory.settings.name}", result.cluster, diffs)
@@ -132,6 +147,8 @@ def plan(
     items = sum(len(machine.items) for machine in result.machines) + len(result.cluster)
     command = "kubeforge up" if limit is None else f"kubeforge up --limit {shlex.quote(limit)}"
     command += " --allow-pod-restarts" if result.restarts_pods else ""
+    command += " --packages" if packages else ""
+    command += f" {guard.FLAG}" if effects.blockers else ""
     common.print_lines(
         [
             "",
@@ -140,6 +157,25 @@ def plan(
         ]
     )
     raise typer.Exit(code)
+
+
+def _with_os_updates(result: model.Plan, inventory: Inventory) -> model.Plan:
+    changes.add_os_updates(result.disruption, inventory)
+    item = model.Item(kind="package", text="install OS updates, and reboot the machines that need it")
+    return msgspec.structs.replace(result, cluster=(*result.cluster, item))
+
+
+def _print_effects(effects: Effects) -> None:
+    common.console.print(f"\n{effects_report.TITLE}", style="bold")
+    common.print_lines(effects_report.lines(effects))
+    if effects.blockers:
+        advice = guard.taint_advice(effects.blockers) or "fix those workloads"
+        common.console.print(
+            f"  `up` stops before it harms a ready pod: {advice}, or add {guard.FLAG}.",
+            style="red",
+            markup=False,
+            soft_wrap=True,
+        )
 
 
 def _run_rehearsal(

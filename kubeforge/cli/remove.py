@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated
 
 import typer
@@ -10,6 +11,7 @@ from kubeforge import errors
 from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import clouds
+from kubeforge.operations.effects import assessment, changes, guard, model
 from kubeforge.operations.membership import stage
 from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.stages.provision import stage as provisioning
@@ -33,6 +35,7 @@ def remove(
     timeout: Annotated[
         str, typer.Option("--timeout", metavar="TIME", help="How long to wait for pods to be evicted.")
     ] = f"{drain.TIMEOUT_SECONDS / 60:.0f}m",
+    allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
 ) -> None:
     """Drain machines, remove them from etcd and the cluster, and uninstall KubeForge from them."""
     try:
@@ -58,6 +61,15 @@ def remove(
                     )
                 ],
                 hint="lower the pool's count, then run: kubeforge up",
+            )
+        if not force:
+            disruption = model.Disruption()
+            changes.add_removals(disruption, names)
+            guard.enforce(
+                assessment.assess(state, None, disruption),
+                lambda line: common.print_lines([line]),
+                allows_downtime=allow_downtime,
+                command=shlex.join(["kubeforge", "remove", *names]),
             )
         view = common.create_reporter()
         view.stage_started("remove")

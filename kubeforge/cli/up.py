@@ -13,6 +13,7 @@ from rich import table
 from kubeforge import errors
 from kubeforge.cli import backup, common, removal_prompt, scope
 from kubeforge.inventory import load, model
+from kubeforge.operations.effects import guard
 from kubeforge.state import local as states
 from kubeforge.workflows import limited_runs, migration, pipeline
 
@@ -53,6 +54,7 @@ def up(
             help="Also make changes that replace running pods: a new CIDR or CNI plugin.",
         ),
     ] = False,
+    allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     cluster_inventory, state = common.open_cluster(inventory)
@@ -81,6 +83,7 @@ def up(
                     risks_confirmed=confirmed,
                     start_empty=start_empty,
                     scope=run_scope,
+                    allows_downtime=allow_downtime,
                 )
                 return migration.run(
                     context,

@@ -16,6 +16,7 @@ from kubeforge.inventory import members, model
 from kubeforge.operations import adoption_status, diagnosis, machine_status, service_health, users
 from kubeforge.operations.backup import etcd_health, locations
 from kubeforge.operations.backup import record as backups
+from kubeforge.operations.effects import stranded_pods
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import unfinished
@@ -39,6 +40,7 @@ class ApiStatus(msgspec.Struct, frozen=True):
     backup: record.Record | None = None
     addons: tuple[report.AddonStatus, ...] = ()
     problem: str = ""
+    stranded: stranded_pods.StrandedPods = stranded_pods.StrandedPods()
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,6 +123,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     )
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
+        problems += api.stranded.problems
     unfinished_rollout = migration_record.describe(state) or unfinished.describe_unfinished_rollout(state)
     status = Status(
         inventory=connected_inventory,
@@ -150,6 +153,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
                 for name, report in services.items()
                 if report.error
             ),
+            *api.stranded.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
         ),
     )
@@ -216,7 +220,13 @@ def _check_services(
 async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datetime) -> ApiStatus:
     credentials = await users.list_credentials(api, now)
     rows = await report.addon_statuses(api, inventory)
-    return ApiStatus(await verify.list_nodes(api), credentials, await backups.read_last_backup(api), rows)
+    return ApiStatus(
+        await verify.list_nodes(api),
+        credentials,
+        await backups.read_last_backup(api),
+        rows,
+        stranded=await stranded_pods.find(api),
+    )
 
 
 def _missing_default_settings(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:

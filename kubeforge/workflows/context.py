@@ -30,7 +30,8 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     """What every stage may use.
 
     `held` is the cluster-wide lock that administrators share. `start_empty` allows a lost datastore.
-    `kept_packages` are those that a rollback finds on the machines.
+    `kept_packages` are those that a rollback finds on the machines. A run that `checks_workloads` stops
+    before it harms one, unless it `allows_downtime`.
     """
 
     state: states.ClusterState
@@ -39,6 +40,8 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     held: session.Session | None = None
     risks_confirmed: bool = False
     start_empty: bool = False
+    checks_workloads: bool = False
+    allows_downtime: bool = False
     scope: selection.Scope = selection.Scope()
     kept_packages: software_stage.PackagesByMachine = {}
 

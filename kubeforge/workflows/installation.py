@@ -37,7 +37,7 @@ from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import encryption, identity
-from kubeforge.workflows import limited_runs
+from kubeforge.workflows import limited_runs, workload_guard
 from kubeforge.workflows.context import Context, Outcome, update_outcome
 
 
@@ -175,6 +175,7 @@ def _roll_out_roles(context: Context, outcome: Outcome, drains: Sequence[str] = 
         switch=outcome.software.switch,
         scope=context.scope,
         drains=drains,
+        check_drain=workload_guard.drain_check(context, inventory, "kubeforge up"),
         opens_firewalls=any(
             context.scope.includes_machine(name)
             and not ownership.belongs_to_cluster(machine_facts, fingerprint)
@@ -224,9 +225,10 @@ def _migrate_datastore(context: Context, outcome: Outcome) -> None:
 
 def update_packages(context: Context, outcome: Outcome) -> Outcome:
     """Install the distribution's updates."""
+    check = workload_guard.drain_check(context, outcome.inventory, "kubeforge up --packages")
+    step, limit = context.reporter.step, context.scope.limit
     return update_outcome(
-        outcome,
-        updated=os_updates.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit),
+        outcome, updated=os_updates.run(outcome.inventory, context.state, step, limit, check)
     )
 
 

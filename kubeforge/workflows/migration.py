@@ -16,12 +16,12 @@ import msgspec
 from kubeforge import errors
 from kubeforge.inventory import model, validate_networks
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.operations.migration import interface, kinds, record, schedule, workloads
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
-from kubeforge.workflows import control_plane_replacement, pipeline
+from kubeforge.workflows import control_plane_replacement, pipeline, workload_guard
 
 FLAG = "--allow-pod-restarts"
 
@@ -49,12 +49,14 @@ def run(
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
     follow_ups: list[str] = []
+    context = msgspec.structs.replace(context, checks_workloads=True)
     try:
         if unfinished := record.read(context.state):
             steps = schedule.remaining_steps(unfinished, inventory)
             is_allowed = consent is Consent.STARTED and steps[0].change == unfinished.changes[0]
             _check_options(steps, context, stages, Consent.ANY if is_allowed else consent)
-            _run_steps(context, inventory, steps, follow_ups)
+            downtime = workload_guard.check_migration(context, inventory, steps, resumes=True)
+            _run_steps(context, inventory, steps, follow_ups, downtime)
         try:
             allowed = msgspec.structs.replace(inventory, allows_pod_restarts=consent is Consent.ANY)
             outcome = control_plane_replacement.run(context, allowed, load, stages, packages=packages)
@@ -66,8 +68,9 @@ def run(
             )
             require_possible(needed, inventory, context.state)
             _check_options(steps, context, stages, consent)
+            downtime = workload_guard.check_migration(context, inventory, steps)
             inventory = _prepare(context, inventory, load, needed.changes)
-            _run_steps(context, inventory, steps, follow_ups)
+            _run_steps(context, inventory, steps, follow_ups, downtime)
             outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
     except BaseException:
         # Their changes are finished, so no later run would report these.
@@ -157,6 +160,7 @@ def _run_steps(
     wanted: model.Inventory,
     steps: Sequence[schedule.ScheduledStep],
     follow_ups: list[str],
+    downtime: workloads.Downtime | None = None,
 ) -> None:
     """Run the steps. When a change is finished, add what the administrator has to do to `follow_ups`."""
 
@@ -171,7 +175,7 @@ def _run_steps(
     for scheduled, following in itertools.zip_longest(steps, steps[1:]):
         context.reporter.note(str(scheduled))
         save(scheduled.record)
-        _run_step(context, scheduled.inventory(wanted), scheduled)
+        _run_step(context, scheduled.inventory(wanted), scheduled, downtime)
         # Backups come before the next record, so that an interrupted run cannot skip one.
         if scheduled.number < scheduled.total and following.step.needs_backup:
             back_up(scheduled, "during")
@@ -182,7 +186,10 @@ def _run_steps(
 
 
 def _run_step(
-    context: pipeline.Context, inventory: model.Inventory, scheduled: schedule.ScheduledStep
+    context: pipeline.Context,
+    inventory: model.Inventory,
+    scheduled: schedule.ScheduledStep,
+    downtime: workloads.Downtime | None,
 ) -> None:
     step = scheduled.step
 
@@ -199,6 +206,7 @@ def _run_step(
                         state=context.state,
                         reporter=context.reporter,
                         roll_out=roll_out,
+                        downtime=downtime,
                     )
                 )
             except ssh.Unreachable as error:

@@ -24,7 +24,7 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import renewals
-from kubeforge.workflows import limited_runs
+from kubeforge.workflows import limited_runs, workload_guard
 from kubeforge.workflows.context import Context, Outcome, update_outcome
 
 
@@ -169,11 +169,9 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         raise errors.UnconfirmedChange(
             pending_changes.switch.risks, hint="confirm these risks with: kubeforge up --yes"
         )
-    return update_outcome(
-        outcome,
-        software=pending_changes,
-        webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state),
-    )
+    outcome = update_outcome(outcome, software=pending_changes)
+    workload_guard.check_changes(context, outcome)
+    return update_outcome(outcome, webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state))
 
 
 def _warn_about_firewalls(context: Context, outcome: Outcome, fingerprint: identity.Fingerprint) -> None:

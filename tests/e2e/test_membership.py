@@ -189,7 +189,9 @@ def test_pdb_blocks_machine_removal_until_forced(cluster: Cluster) -> None:
     }
     cluster.apply(pinned, pdb, namespace="default")
     cluster.wait("pod/pinned", condition="condition=Ready", namespace="default")
-    rejected = cluster.kubeforge("remove", "w2", "--yes", "--timeout", "3s", expect=8).stderr
+    rejected = cluster.kubeforge(
+        "remove", "w2", "--yes", "--allow-downtime", "--timeout", "3s", expect=8
+    ).stderr
     assert "default/pinned: The disruption budget one needs 1 healthy pods" in rejected
     assert "w2" in _node_names(cluster)
     cluster.kubeforge("remove", "w2", "--yes", "--force", seconds=120)

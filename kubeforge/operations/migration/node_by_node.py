@@ -104,7 +104,7 @@ def problems(nodes: Iterable[Object]) -> list[str]:
 
 
 def risks(nodes: Iterable[Object]) -> list[str]:
-    if names := [meta.name_of(node) for node in nodes if _is_cordoned_by_user(node)]:
+    if names := [meta.name_of(node) for node in nodes if is_cordoned_by_user(node)]:
         return [
             "these nodes stay cordoned, so replaced pods that can only run there will not start: "
             f"{pod_restarts.list_names(names)}"
@@ -180,7 +180,7 @@ def _is_marked(node: Object) -> bool:
     return ANNOTATION in meta.annotations_of(node)
 
 
-def _is_cordoned_by_user(node: Object) -> bool:
+def is_cordoned_by_user(node: Object) -> bool:
     annotations = meta.annotations_of(node)
     is_ours = annotations.get(ANNOTATION) == _UNCORDON or draining.DRAINED_ANNOTATION in annotations
     return bool(node["spec"].get("unschedulable")) and not is_ours
@@ -220,7 +220,7 @@ class _NodeRun:
         if not _is_marked(node):
             node = await self._wait_until_ready(api)
         self._report("cordoning")
-        ending = _KEEP_CORDON if _is_cordoned_by_user(node) else _UNCORDON
+        ending = _KEEP_CORDON if is_cordoned_by_user(node) else _UNCORDON
         annotations = {ANNOTATION: ending, draining.DRAINED_ANNOTATION: None}
         return await api.patch(
             NODES, self._name, {"metadata": {"annotations": annotations}, "spec": {"unschedulable": True}}

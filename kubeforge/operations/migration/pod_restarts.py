@@ -40,6 +40,10 @@ def is_static(pod: Object) -> bool:
     return _MIRROR_POD_ANNOTATION in meta.annotations_of(pod)
 
 
+def is_probe(pod: Object) -> bool:
+    return meta.namespace_of(pod).startswith(_PROBE_NAMESPACES)
+
+
 def list_names(names: Iterable[object]) -> str:
     """Return the first few names, and how many others there are."""
     texts = sorted(map(str, names))
@@ -53,7 +57,7 @@ def unmanaged_pod_problems(pods: Iterable[Object]) -> list[str]:
         meta.key_of(pod)
         for pod in pods
         if is_running(pod) and not meta.controller_of(pod) and not meta.is_deleting(pod)
-        if not meta.namespace_of(pod).startswith(_PROBE_NAMESPACES)
+        if not is_probe(pod)
     ]
     if not names:
         return []

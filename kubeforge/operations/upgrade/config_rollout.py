@@ -14,7 +14,7 @@ import functools
 import json
 import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 
 from kubeforge import errors
@@ -46,12 +46,13 @@ def run(
     scope: selection.Scope | None = None,
     opens_firewalls: bool = False,
     drains: Collection[str] = (),
+    check_drain: Callable[[Collection[str]], None] = lambda names: None,
 ) -> converge.Result:
     """Converge the machines that need it.
 
     With `has_etcd`, a machine holds etcd data, so no new etcd cluster may be started. With `opens_firewalls`,
     the machines outside the limit get new firewall rules, because they have to accept a new machine. The
-    nodes in `drains` are drained before their wave.
+    nodes in `drains` are drained before their wave. `check_drain` can refuse the drains that settings need.
 
     Raises: errors.ConvergeError, errors.VerifyError; the hint says which machines were changed.
     """
@@ -60,6 +61,7 @@ def run(
         converge.write_ansible_inventory(inventory, state, bundle_of), state.root
     )
     config_rollout = _Rollout(inventory, state, progress, has_etcd, switch, drains)
+    config_rollout.check_drain = check_drain
     if opens_firewalls and (
         out_of_scope := tuple(
             machine.name for machine in inventory.machines if not scope.includes_machine(machine.name)
@@ -106,6 +108,7 @@ class _Rollout:
         self._inventory, self._state, self._progress = inventory, state, progress
         self._has_etcd, self._setting_switch, self._drains = has_etcd, switch, drains
         self.change_counts = Counter[str]()
+        self.check_drain: Callable[[Collection[str]], None] = lambda names: None
 
     def run_playbook(
         self,
@@ -204,6 +207,7 @@ class _Rollout:
                 "CPU or memory manager settings need a drain, but `upgrade.drain` is never",
                 hint="remove that setting, or stop those pods and run the command again",
             )
+        self.check_drain([name for name in nodes_to_drain if name not in self._drains])
         planned_waves, at_once = plan_waves(self._inventory, units, self._setting_switch), 1
         is_rendered = bool(self._rendered_workers(units))
         if is_rendered:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 import paramiko
 
@@ -30,8 +30,11 @@ def run(
     state: states.ClusterState,
     progress: rollout.Progress,
     limit: Collection[str] | None = None,
+    check_drain: Callable[[Collection[str]], None] = lambda names: None,
 ) -> dict[str, int]:
     """Update all machines, or those in `limit`. Returns the number of changed steps for each.
+
+    `check_drain` can refuse to reboot nodes.
 
     Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
     """
@@ -59,6 +62,7 @@ def run(
                 rebooting_names.remove(machine.name)
                 progress(machine.name, "needs a reboot; KubeForge is running on it, so reboot it yourself")
         if rebooting_names:
+            check_drain(rebooting_names)
             with drain_if_needed(rebooting_names, settings.drain != "never"):
                 run_playbook(rebooting_names, "reboot")
 

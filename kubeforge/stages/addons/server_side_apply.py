@@ -48,6 +48,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     action: str
     key: objects.Key
     diff: str = ""
+    replaces_pods: bool = False
 
 
 async def map_concurrently(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
@@ -116,7 +117,15 @@ async def apply(
         return Change(action="create", key=key)
     if objects.strip_server_fields(old_obj) == objects.strip_server_fields(new_obj):
         return None
-    return Change(action="update", key=key, diff=objects.redacted_diff(old_obj, new_obj) if dry_run else "")
+    diff = objects.redacted_diff(old_obj, new_obj) if dry_run else ""
+    replaces_pods = key.group == "apps" and _rolled_out_template(old_obj) != _rolled_out_template(new_obj)
+    return Change(action="update", key=key, diff=diff, replaces_pods=replaces_pods)
+
+
+def _rolled_out_template(workload: Object) -> Object | None:
+    spec = workload.get("spec") or {}
+    strategy = spec.get("updateStrategy") or spec.get("strategy") or {"type": "OnDelete"}
+    return None if strategy.get("type") == "OnDelete" else spec.get("template")
 
 
 async def _send_apply_patch(

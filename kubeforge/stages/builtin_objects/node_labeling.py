@@ -70,6 +70,11 @@ def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> O
     return result
 
 
+def recorded_taints(node: Object) -> list[dict[str, str]]:
+    """Return the taints that the inventory had for a Node at the last `up`."""
+    return [taint for taint in _read_record(node).taints if {"key", "effect"} <= taint.keys()]
+
+
 def _merge_taints(actual: list[Object], previous: _Record, desired: _Record) -> list[Object]:
     """Return the Node's new taints. A Node has one taint for each pair of key and effect."""
     enforced = {(taint["key"], taint["effect"]): taint for taint in desired.taints if not _is_startup(taint)}

@@ -7,6 +7,7 @@ import datetime
 import msgspec
 
 from kubeforge.inventory.model import Inventory
+from kubeforge.operations.effects import changes as disruptions
 from kubeforge.operations.migration import kinds, record, schedule
 from kubeforge.stages.converge import selection
 from kubeforge.state import local as states
@@ -51,5 +52,7 @@ def run(
         ]
         items += [model.Item(kind="migration", text=text) for text in texts]
         items += [model.Item(kind="risk", text=text) for text in kind.risks(change, inventory, state)]
+    plan.disruption.resumes = unfinished is not None
+    disruptions.add_migration(plan.disruption, inventory, steps)
     restarts_pods = not is_allowed and any(scheduled.step.restarts_pods for scheduled in steps)
     return msgspec.structs.replace(plan, cluster=(*items, *plan.cluster), restarts_pods=restarts_pods)

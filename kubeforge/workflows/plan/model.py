@@ -9,6 +9,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+from kubeforge.operations.effects.model import Disruption
 from kubeforge.operations.upgrade.upgrade import Upgrade
 from kubeforge.operations.upgrade.waves import describe_waves
 from kubeforge.stages.converge import events
@@ -54,7 +55,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The whole plan. `cluster` has the cluster-wide items, and `upgrade` a pending release upgrade.
 
     `left_out` names the machines outside `--limit` that have changes too. `restarts_pods` says that
-    a migration does, and has not been allowed yet.
+    a migration does, and has not been allowed yet. `disruption` is what all of that means for pods.
     """
 
     machines: tuple[MachinePlan, ...]
@@ -62,6 +63,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     upgrade: Upgrade | None = None
     left_out: tuple[str, ...] = ()
     restarts_pods: bool = False
+    disruption: Disruption = msgspec.field(default_factory=Disruption)
 
     @property
     def describe_upgrade_waves(self) -> list[str]:

@@ -20,6 +20,8 @@ from kubeforge.inventory import clouds, connection, members
 from kubeforge.inventory import model as inventories
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.backup import lost_datastore
+from kubeforge.operations.effects import changes as disruptions
+from kubeforge.operations.effects.model import Disruption
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.migration import kinds as migration_kinds
@@ -68,6 +70,9 @@ def run(
     images.archive_paths(inventory)
     items_by_machine: dict[str, list[model.Item]] = {machine.name: [] for machine in inventory.machines}
     cluster = plan_departures(inventory, state)
+    disruption = Disruption(limit=scope.limit)
+    departing = changes.find_removals(inventory, members.read(state)).all_members
+    disruptions.add_removals(disruption, (member.name for member in departing))
     pending_upgrade: upgrade.Upgrade | None = None
     skipped_machines: list[str] = []
     with temporary_copy(state) as state_copy:
@@ -77,10 +82,12 @@ def run(
             # A stack in a remote backend needs the real state's persistent passphrase.
             provider_state = state if inventory.settings.cloud.backend else state_copy
             missing_names = _plan_provider_resources(
-                inventory, provider_state, items_by_machine, cluster, progress
+                inventory, provider_state, items_by_machine, cluster, progress, disruption
             )
         elif inventory.settings.provider == "libvirt":
-            missing_names = _plan_provider_resources(inventory, state, items_by_machine, cluster, progress)
+            missing_names = _plan_provider_resources(
+                inventory, state, items_by_machine, cluster, progress, disruption
+            )
         else:
             missing_names = _plan_machines(inventory, state, items_by_machine)
         cluster += _plan_pki(inventory, state_copy, now, items_by_machine)
@@ -88,7 +95,15 @@ def run(
         if available_machines and not missing_names:
             connected_inventory = provisioning.with_connections(inventory, state)
             pending_upgrade, inventory, skipped_machines = _plan_machine_changes(
-                connected_inventory, state, state_copy, now, items_by_machine, cluster, progress, scope
+                connected_inventory,
+                state,
+                state_copy,
+                now,
+                items_by_machine,
+                cluster,
+                progress,
+                scope,
+                disruption,
             )
             _plan_images(limited_runs.machines_within_limit(inventory, scope), state, items_by_machine)
         elif available_machines:
@@ -99,15 +114,19 @@ def run(
                 )
             )
     is_new_cluster = len(missing_names) == len(inventory.machines)
-    cluster += _plan_builtin_objects(inventory, state, is_new_cluster=is_new_cluster)
-    cluster += _plan_addons(inventory, configured_addons, state, is_new_cluster=is_new_cluster)
+    cluster += _plan_builtin_objects(inventory, state, disruption, is_new_cluster=is_new_cluster)
+    cluster += _plan_addons(inventory, configured_addons, state, disruption, is_new_cluster=is_new_cluster)
     machines = tuple(
         model.MachinePlan(name=name, items=tuple(items))
         for name, items in items_by_machine.items()
         if scope.includes_machine(name)
     )
     return model.Plan(
-        machines=machines, cluster=tuple(cluster), upgrade=pending_upgrade, left_out=tuple(skipped_machines)
+        machines=machines,
+        cluster=tuple(cluster),
+        upgrade=pending_upgrade,
+        left_out=tuple(skipped_machines),
+        disruption=disruption,
     )
 
 
@@ -182,6 +201,7 @@ def _plan_provider_resources(
     items_by_machine: dict[str, list[model.Item]],
     cluster: list[model.Item],
     progress: Progress,
+    disruption: Disruption,
 ) -> set[str]:
     """Add cloud or hypervisor changes to the plan, and return machines that cannot be inspected."""
     provider = provisioning.provider(inventory, state)
@@ -189,9 +209,13 @@ def _plan_provider_resources(
         return set()
     try:
         changes = provider.preview(provisioning.machine_specs(inventory), progress)
-        existing_names = {machine.name for machine in provider.describe() if machine.running}
+        existing_machines = provider.describe()
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
+    existing_names = {machine.name for machine in existing_machines if machine.running}
+    disruptions.add_removals(disruption, (machine.name for machine in existing_machines if machine.leaving))
+    replaced_names = {change.machine for change in changes if change.action == "replace"} & existing_names
+    disruptions.add_removals(disruption, replaced_names)
     missing_names = {spec.name for spec in provisioning.machine_specs(inventory)} - existing_names
     for change in changes:
         reason = f" ({change.why})" if change.why else ""
@@ -236,6 +260,7 @@ def _plan_machine_changes(
     cluster: list[model.Item],
     progress: Progress,
     scope: selection.Scope,
+    disruption: Disruption,
 ) -> tuple[upgrade.Upgrade | None, inventories.Inventory, list[str]]:
     """Add machine changes to the plan.
 
@@ -318,13 +343,16 @@ def _plan_machine_changes(
                 item.text in (firewall.CONFIGURATION_PATH, firewall.PROGRAM_PATH) for item in items
             ):
                 items_by_machine[name] += _firewall_risks(inventory, state_copy, machine)
-    return (
-        limited_runs.upgrade_within_limit(
-            inventory, scope, upgrade.plan_upgrade(inventory, facts_by_name, fingerprint)
-        ),
-        inventory,
-        skipped_machines,
+    pending_upgrade = limited_runs.upgrade_within_limit(
+        inventory, scope, upgrade.plan_upgrade(inventory, facts_by_name, fingerprint)
     )
+    disruptions.add_machines(disruption, facts_by_name)
+    disruptions.add_upgrades(disruption, inventory, pending_upgrade, pending_changes.switch)
+    disruptions.add_role_changes(
+        disruption,
+        {name: [item.diff or item.text for item in items] for name, items in items_by_machine.items()},
+    )
+    return pending_upgrade, inventory, skipped_machines
 
 
 def _firewall_risks(
@@ -388,7 +416,11 @@ def _plan_images(
 
 
 def _plan_builtin_objects(
-    inventory: inventories.Inventory, state: states.ClusterState, *, is_new_cluster: bool
+    inventory: inventories.Inventory,
+    state: states.ClusterState,
+    disruption: Disruption,
+    *,
+    is_new_cluster: bool,
 ) -> list[model.Item]:
     """Plan changes to the built-in objects. A new cluster gets all of them."""
     if not state.super_admin_kubeconfig.exists():
@@ -402,7 +434,9 @@ def _plan_builtin_objects(
     try:
         changes = builtin_objects.plan_changes(inventory, state)
     except errors.VerifyError as error:
+        disruption.notes.append("the effect of changed objects, labels and taints is not known")
         return [model.Item(kind="object", text=f"cannot be compared now: {error.message}")]
+    disruptions.add_builtin_objects(disruption, changes)
     return [
         model.Item(
             kind="add-on" if change.addon else "object",
@@ -417,6 +451,7 @@ def _plan_addons(
     inventory: inventories.Inventory,
     configured_addons: tuple[sources.Addon, ...],
     state: states.ClusterState,
+    disruption: Disruption,
     *,
     is_new_cluster: bool,
 ) -> list[model.Item]:
@@ -432,6 +467,7 @@ def _plan_addons(
             if configured_addons
             else []
         )
+    disruptions.add_addons(disruption, changes)
     return [
         model.Item(kind="add-on", text=f"{name}: {change.action} {change.key}", diff=change.diff)
         for name, change in changes

@@ -202,7 +202,7 @@ def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted
 def test_follow_ups_are_reported_if_a_later_change_stops(
     tmp_path, interrupted, monkeypatch, is_recorded
 ) -> None:
-    def run_step(context, inventory, scheduled):
+    def run_step(context, inventory, scheduled, downtime):
         if scheduled.change == SERVICES:
             raise errors.VerifyError("a machine is down")
 

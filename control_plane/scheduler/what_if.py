@@ -1,0 +1,104 @@
+"""Finds the pods whose replacements would get no node, for ``kubeforge plan``.
+
+``python -m control_plane.scheduler.what_if`` reads a ``Request`` as JSON, and writes the reasons by pod UID.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import msgspec
+
+from control_plane.api.meta import Object, name_of, namespace_of
+from control_plane.scheduler import filters, pod_info
+from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.volumes import Volumes
+
+#: The other filters depend on what drivers and kubelets report, which is unknown for future nodes.
+_FILTERS = tuple(
+    name
+    for name in filters.FILTERS
+    if name not in ("DynamicResources", "NodeDeclaredFeatures", "NodeVolumeLimits")
+)
+#: The reason for a pod that cannot be parsed.
+MALFORMED = ""
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """The nodes after a change, and the pods that run before it.
+
+    The pods with the UIDs in ``evicted`` need a node, and keep the one that they get. Those in ``probed`` are
+    only tested, one at a time, and stay where they are.
+    """
+
+    nodes: list[Any]
+    pods: list[Any]
+    claims: list[Object] = []
+    volumes: list[Object] = []
+    namespaces: dict[str, dict[str, str]] = {}
+    evicted: list[str] = []
+    probed: list[str] = []
+
+
+def unschedulable_pods(request: Request) -> dict[str, str]:
+    """Returns the scheduler's message for each pod that fits nowhere."""
+    table, reasons = NodeTable(), {}
+    claims = {(name_of(claim), namespace_of(claim)): claim for claim in request.claims}
+    volumes = Volumes(
+        claim=lambda name, namespace: claims.get((name, namespace)),
+        volume={name_of(volume): volume for volume in request.volumes}.get,
+    )
+    view = filters.View(table, lambda name: request.namespaces.get(name, {}), volumes)
+    for node in request.nodes:
+        table.set_node(node)
+    pods: dict[str, tuple[pod_info.PodInfo, str]] = {}
+    for pod in request.pods:
+        uid, spec = pod["metadata"]["uid"], dict(pod["spec"])
+        node_name = spec.pop("nodeName")
+        # The replacement gets new ephemeral volumes.
+        spec["volumes"] = [volume for volume in spec.get("volumes") or () if "ephemeral" not in volume]
+        try:
+            pods[uid] = (pod_info.parse({**pod, "spec": spec}), node_name)
+            table.add_pod(*pods[uid])
+        except (AttributeError, LookupError, TypeError, ValueError, OverflowError):
+            reasons[uid] = MALFORMED
+            pods.pop(uid, None)
+
+    def place(uid: str, *, stays: bool) -> None:
+        info, old_node = pods[uid]
+        table.remove_pod(uid)
+        result = filters.run_filters(view, info, _FILTERS)
+        old_row, node = table.row_by_node_name.get(old_node), old_node
+        if not result.fits.any():
+            counts = ", ".join(sorted(f"{count} {reason}" for reason, count in result.reasons.items()))
+            reasons[uid] = f"0/{len(table)} nodes are available{': ' if counts else ''}{counts}"
+        else:
+            reasons.pop(uid, None)
+            if not stays and (old_row is None or not result.fits[old_row]):
+                # Like the scheduler, prefer the emptiest node.
+                free_cpu = table.allocatable["cpu"] - table.requested_resources["cpu"]
+                rows = result.fits.nonzero()[0]
+                node = table.node_names[int(rows[free_cpu[rows].argmax()])]
+        table.add_pod(info, node)
+
+    evicted = sorted(pods.keys() & request.evicted, key=lambda uid: _placement_order(pods[uid][0]))
+    for uid in evicted:
+        place(uid, stays=False)
+    # A pod may have affinity to one that was placed after it.
+    for uid in [uid for uid in evicted if uid in reasons and pods[uid][0].affinity]:
+        place(uid, stays=False)
+    for uid in sorted(pods.keys() & request.probed):
+        place(uid, stays=True)
+    return reasons
+
+
+def _placement_order(info: pod_info.PodInfo) -> tuple[int, int, int, str, str]:
+    """Orders pods by priority, and then the largest first, which packs them best."""
+    cpu, memory = info.requests.get("cpu", 0), info.requests.get("memory", 0)
+    return -info.priority, -cpu, -memory, info.namespace, info.name
+
+
+if __name__ == "__main__":
+    _request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
+    sys.stdout.buffer.write(msgspec.json.encode(unschedulable_pods(_request)))

@@ -1,0 +1,261 @@
+"""Compares a change with the cluster's pods.
+
+The cost is one list for each kind, one dry run for each workload that loses a pod, and one run of the
+scheduler's filters for each such pod.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+from collections.abc import Iterator, Mapping, Sequence
+
+from control_plane.api import meta, node_storage
+from control_plane.api.meta import Object
+from control_plane.client import rest
+from kubeforge import api_session, errors
+from kubeforge.inventory import model as inventories
+from kubeforge.operations.effects import admission, model, nodes, requirements, scheduling, snapshot
+from kubeforge.operations.effects.model import Ref
+from kubeforge.operations.effects.pods import Fate, Forecast, Owner
+from kubeforge.operations.migration import pod_restarts, workloads
+from kubeforge.state import local as states
+
+_DRY_RUNS_AT_ONCE = 8
+_DRY_RUN_SECONDS = 35.0
+"""A webhook may take 30 s."""
+_ORDER = ("down", "at_risk", "deleted", "restarts")
+
+
+def assess(
+    state: states.ClusterState, inventory: inventories.Inventory | None, disruption: model.Disruption
+) -> model.Effects:
+    """Return the effects of a change. Without an inventory, no Node joins or gets other labels.
+
+    An API that fails gives unknown effects and no error, because the change may be its repair.
+    """
+    if not disruption.concerns_pods or not is_installed(state):
+        return model.Effects(notes=tuple(disruption.notes))
+
+    async def compare(api: rest.Client) -> _Assessment:
+        assessment = _Assessment(await snapshot.read(api), inventory, disruption)
+        await assessment.check_admission(api)
+        return assessment
+
+    try:
+        assessment = api_session.run(state, compare)
+    except errors.VerifyError as error:
+        return model.Effects(notes=(error.message, *disruption.notes), is_known=False)
+    assessment.check_scheduling()
+    return assessment.effects()
+
+
+def is_installed(state: states.ClusterState) -> bool:
+    return state.super_admin_kubeconfig.exists() and not state.uninitialized_marker.exists()
+
+
+class _Assessment:
+    def __init__(
+        self,
+        cluster: snapshot.Snapshot,
+        inventory: inventories.Inventory | None,
+        disruption: model.Disruption,
+    ) -> None:
+        self._cluster, self._disruption, self._notes = cluster, disruption, list(disruption.notes)
+        self._future = nodes.after_change(cluster.all("Node"), inventory, disruption)
+        self._running: list[Object] = []
+        self._pods: dict[workloads.Workload, list[Object]] = collections.defaultdict(list)
+        self._fates: list[tuple[Owner, list[Fate]]] = []
+        for pod in cluster.all("Pod"):
+            try:
+                if pod_restarts.is_running(pod) and not meta.is_deleting(pod):
+                    self._running.append(pod)
+                    if not pod_restarts.is_static(pod) and not pod_restarts.is_probe(pod):
+                        self._pods[workloads.workload_of(pod)].append(pod)
+            except model.MALFORMED:
+                self._skip(Ref("Pod", meta.namespace_of(pod), meta.name_of(pod)))
+        forecast = Forecast(cluster, self._future, disruption)
+        for workload, pods in self._pods.items():
+            try:
+                owner = Owner.find(workload, cluster)
+                if owner.wanted_pods != 0 and (
+                    fates := [f for pod in pods if (f := forecast.fate_of(pod, owner))]
+                ):
+                    self._fates.append((owner, fates))
+            except model.MALFORMED:
+                self._skip(Ref(workload.kind, workload.namespace, workload.name))
+
+    def _skip(self, ref: Ref) -> None:
+        self._notes.append(f"{ref} is malformed, and was skipped")
+
+    async def check_admission(self, api: rest.Client) -> None:
+        """Raises: rest.Unavailable."""
+        quotas = collections.defaultdict(list)
+        for quota in self._cluster.all("ResourceQuota"):
+            quotas[meta.namespace_of(quota)].append(quota)
+        remaining = iter(self._fates)
+
+        async def check_remaining() -> None:
+            for owner, fates in remaining:
+                evicted = [fate for fate in fates if fate.is_evicted and not fate.obstacle]
+                if evicted and not owner.is_missing:
+                    await self._check_workload(api, owner, evicted, quotas[owner.ref.namespace])
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(_DRY_RUNS_AT_ONCE):
+                    group.create_task(check_remaining())
+        except ExceptionGroup as failures:
+            raise failures.exceptions[0] from failures
+
+    async def _check_workload(
+        self, api: rest.Client, owner: Owner, evicted: Sequence[Fate], quotas: Sequence[Object]
+    ) -> None:
+        try:
+            async with asyncio.timeout(_DRY_RUN_SECONDS):
+                verdict = await admission.check(
+                    api, evicted[0].pod, owner.live, quotas, resumes=self._disruption.resumes
+                )
+        except TimeoutError:
+            verdict = admission.Verdict("the dry run timed out", is_certain=False)
+        except model.MALFORMED:
+            return self._skip(owner.ref)
+        if not verdict.is_certain:
+            self._notes.append(f"whether {owner.ref} could create a pod is not known: {verdict.reason}")
+        elif verdict.reason:
+            for fate in evicted:
+                fate.obstacle, fate.needs_node = f"admission rejects new pods: {verdict.reason}", False
+
+    def check_scheduling(self) -> None:
+        fates = {meta.uid_of(fate.pod): fate for _, fates in self._fates for fate in fates}
+        # These are gone for good, or their node is, so their resources are free.
+        gone = {
+            uid
+            for uid, fate in fates.items()
+            if fate.action == "delete" or (fate.is_evicted and fate.obstacle)
+        }
+        removed = self._disruption.removed
+        pods = [
+            # A machine that rejoins comes back empty.
+            pod | {"spec": pod["spec"] | {"nodeName": ""}} if pod["spec"]["nodeName"] in removed else pod
+            for pod in self._running
+            if meta.uid_of(pod) not in gone
+        ]
+        try:
+            reasons = scheduling.unschedulable_pods(
+                self._cluster,
+                self._future,
+                pods,
+                evicted=[uid for uid, fate in fates.items() if fate.needs_node and fate.is_evicted],
+                probed=[uid for uid, fate in fates.items() if fate.needs_node and not fate.is_evicted],
+            )
+        except errors.VerifyError as error:
+            self._notes.append(f"whether pods would get a node is not known: {error.message}")
+            return
+        for pod in pods:
+            if reason := reasons.get(meta.uid_of(pod)):
+                fates[meta.uid_of(pod)].obstacle = reason
+            elif reason is not None:
+                self._skip(Ref("Pod", meta.namespace_of(pod), meta.name_of(pod)))
+
+    def effects(self) -> model.Effects:
+        found = [effect for owner, fates in self._fates for effect in self._workload_effects(owner, fates)]
+        found.sort(key=lambda effect: (not effect.blocks, _ORDER.index(effect.outcome), effect.workload))
+        temporary = [loss for owner, fates in self._fates for loss in _temporary_volumes(owner, fates)]
+        return model.Effects(
+            workloads=tuple(found),
+            data=(*self._persistent_volumes(), *temporary),
+            notes=(*self._notes, *self._unused_volume_notes()),
+        )
+
+    def _is_serving(self, pod: Object) -> bool:
+        node = self._cluster.get("Node", "", pod["spec"]["nodeName"]) or {}
+        return meta.is_condition_true(pod, "Ready") and meta.is_condition_true(node, "Ready")
+
+    def _workload_effects(self, owner: Owner, fates: Sequence[Fate]) -> Iterator[model.WorkloadEffect]:
+        by_outcome: dict[model.Outcome, list[Fate]] = collections.defaultdict(list)
+        for fate in fates:
+            if fate.obstacle:
+                by_outcome["at_risk" if fate.action == "keep" else "down"].append(fate)
+            elif fate.action == "delete" or (fate.is_evicted and owner.is_missing):
+                by_outcome["deleted"].append(fate)
+            elif fate.action != "keep":
+                by_outcome["restarts"].append(fate)
+        pods = self._pods[owner.workload]
+        for outcome, group in by_outcome.items():
+            serving = [fate for fate in group if self._is_serving(fate.pod)]
+            first = (serving or group)[0]
+            reason = first.obstacle
+            if outcome == "restarts" and serving and sum(map(self._is_serving, pods)) == 1:
+                reason = _last_pod_warning(first, owner.wanted_pods or len(pods))
+            yield model.WorkloadEffect(
+                workload=owner.ref,
+                uid=owner.workload.uid,
+                outcome=outcome,
+                pods=tuple(meta.name_of(fate.pod) for fate in group),
+                total=len(pods),
+                nodes=tuple(sorted({fate.pod["spec"]["nodeName"] for fate in serving or group})),
+                cause=first.cause,
+                reason=reason,
+                blocks=bool(first.obstacle and serving),
+            )
+
+    def _persistent_volumes(self) -> Iterator[model.DataLoss]:
+        removed, deleted = self._disruption.removed, self._disruption.deleted
+        for volume in self._cluster.all("PersistentVolume"):
+            spec, owner = volume["spec"], _owner_of(volume)
+            size = (spec.get("capacity") or {}).get("storage", "")
+            node = meta.labels_of(volume).get(node_storage.NODE_LABEL, "")
+            cause = deleted.get(owner) or deleted.get(Ref("Namespace", "", owner.namespace))
+            if node in removed:
+                yield model.DataLoss(
+                    type="local", owner=owner, volume=f"{size} on {node}", cause=removed[node]
+                )
+            elif cause and spec.get("persistentVolumeReclaimPolicy") == "Delete":
+                yield model.DataLoss(type="pvc", owner=owner, volume=size, cause=cause)
+
+    def _unused_volume_notes(self) -> Iterator[str]:
+        """Name the local volumes of CronJobs and of workloads without replicas that get a new obstacle."""
+        if not self._disruption.relabels:
+            return
+        used = {
+            Ref(requirements.PVC, meta.namespace_of(pod), name)
+            for pod in self._running
+            for name in requirements.claim_names(pod)
+        }
+        for volume in self._cluster.all("PersistentVolume"):
+            name, owner = nodes.local_node_of(volume), _owner_of(volume)
+            old = self._cluster.get("Node", "", name)
+            if old and name in self._future and owner.kind == requirements.PVC and owner not in used:
+                for taint in sorted(_taints(self._future[name]) - _taints(old))[:1]:
+                    yield f"{owner} is on {name}, so its future pods must tolerate the taint {taint}"
+
+
+def _taints(node: Mapping[str, Object]) -> set[str]:
+    return set(map(nodes.describe_taint, nodes.untolerated_taints({"spec": {}}, dict(node))))
+
+
+def _owner_of(volume: Object) -> Ref:
+    if claim := volume["spec"].get("claimRef"):
+        return Ref(requirements.PVC, claim.get("namespace", ""), claim.get("name", ""))
+    return Ref("PersistentVolume", "", meta.name_of(volume))
+
+
+def _last_pod_warning(fate: Fate, wanted: int) -> str:
+    if fate.action == "migrate" and wanted > 1:
+        return (
+            f"only 1 of {wanted} pods is ready, so the migration waits for another one, unless you add "
+            f"{workloads.DOWNTIME_FLAG}"
+        )
+    return "" if fate.action == "update" else "it is unavailable until its only ready pod is back"
+
+
+def _temporary_volumes(owner: Owner, fates: Sequence[Fate]) -> Iterator[model.DataLoss]:
+    """Yield the volumes that go with a workload's pods. A reboot empties only those in memory."""
+    fate = next((fate for fate in fates if fate.action not in ("keep", "reboot")), fates[0])
+    volumes = () if fate.action == "keep" else fate.pod["spec"].get("volumes") or ()
+    if fate.action == "reboot":
+        volumes = [volume for volume in volumes if (volume.get("emptyDir") or {}).get("medium")]
+    for kind in ("emptyDir", "ephemeral"):
+        if names := [volume["name"] for volume in volumes if kind in volume]:
+            yield model.DataLoss(type=kind, owner=owner.ref, volume=", ".join(names), cause=fate.cause)

@@ -1,0 +1,52 @@
+"""Stops a command before it harms a workload that is working."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from kubeforge import errors
+from kubeforge.inventory import model as inventories
+from kubeforge.operations.effects import model, nodes, report
+from kubeforge.operations.migration import workloads
+
+FLAG = workloads.DOWNTIME_FLAG
+FLAG_HELP = "Continue although running pods could not come back after the change."
+_CONTROL_PLANE_TAINT = nodes.describe_taint(inventories.CONTROL_PLANE_TAINT)
+
+
+class WorkloadsAtRisk(errors.MachineError):
+    """Pods that are ready now could not come back after a change."""
+
+
+def enforce(
+    effects: model.Effects,
+    warn: Callable[[str], None],
+    *,
+    allows_downtime: bool,
+    command: str,
+    outcome: str = "no pod was disrupted",
+) -> None:
+    """Warn about what is lost or unknown. `command` is what the administrator runs with the flag.
+
+    Raises: WorkloadsAtRisk, unless downtime is allowed.
+    """
+    problems = report.bounded([report.describe(effect) for effect in effects.blockers])
+    if problems and not allows_downtime:
+        remedy = taint_advice(effects.blockers) or "fix those workloads"
+        raise WorkloadsAtRisk(problems, hint=f"{outcome}; {remedy}, or continue with: {command} {FLAG}")
+    unknown = [] if effects.is_known else [f"the workloads were not checked, because {effects.notes[0]}"]
+    losses = [
+        f"data is lost: {report.describe_loss(loss)}" for loss in effects.data if loss.type != "emptyDir"
+    ]
+    for line in (*problems, *unknown, *report.bounded(losses)):
+        warn(f"warning: {line}")
+
+
+def taint_advice(blockers: Sequence[model.WorkloadEffect]) -> str:
+    """Return how to avoid the taint that the first worker puts on the control plane, if it matters."""
+    names = {name for item in blockers if item.reason.endswith(_CONTROL_PLANE_TAINT) for name in item.nodes}
+    return (
+        f"set `kubeforge_node_taints: []` for {', '.join(sorted(names))} to keep running pods there"
+        if names
+        else ""
+    )

@@ -1,0 +1,113 @@
+"""What a change disrupts, and its effects on workloads. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Literal
+
+import msgspec
+
+from control_plane.api.meta import Object
+
+MALFORMED = (AttributeError, LookupError, TypeError, ValueError, RecursionError)
+"""What reading a tenant's object can raise. That object is named and skipped."""
+
+
+class Ref(msgspec.Struct, frozen=True, order=True):
+    """Names an API object."""
+
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {f'{self.namespace}/' if self.namespace else ''}{self.name}"
+
+
+class Replacement(msgspec.Struct, frozen=True):
+    """A migration that evicts the pods which `selects` picks, given each pod and its Node."""
+
+    cause: str
+    selects: Callable[[Object, Object], bool]
+
+
+class Disruption(msgspec.Struct, kw_only=True):
+    """The parts of a change that concern pods. The values of the mappings say why."""
+
+    removed: dict[str, str] = {}
+    """Nodes that lose their pods and local volumes."""
+    drained: dict[str, str] = {}
+    rebooted: dict[str, str] = {}
+    """Nodes whose containers restart in place."""
+    replacements: list[Replacement] = []
+    deleted: dict[Ref, str] = {}
+    updated: dict[Ref, str] = {}
+    """Workloads that get a new pod template."""
+    reconfigured: set[Ref] = set()
+    """Objects that an add-on changes. Their future pods may need other objects than the current ones."""
+    relabels: bool = False
+    """Whether existing Nodes get other labels or taints."""
+    limit: frozenset[str] | None = None
+    """The only machines that get the inventory's labels and taints, or join."""
+    capacities: dict[str, dict[str, str]] = {}
+    """The CPU and memory of machines, where known."""
+    resumes: bool = False
+    """Whether a migration is half done, so that webhooks may be unreachable, and newer pods are spared."""
+    notes: list[str] = []
+
+    @property
+    def concerns_pods(self) -> bool:
+        return bool(
+            self.removed
+            or self.drained
+            or self.rebooted
+            or self.replacements
+            or self.deleted
+            or self.updated
+            or self.relabels
+        )
+
+
+Outcome = Literal["down", "at_risk", "deleted", "restarts"]
+"""`down` pods are stopped and cannot return. `at_risk` pods keep running, but cannot return later."""
+
+
+class WorkloadEffect(msgspec.Struct, frozen=True, kw_only=True):
+    """What happens to `pods` of a workload's `total` pods, which are on `nodes`.
+
+    `reason` says why they cannot return, or else what to know about their restart. The effect `blocks` a run
+    if one of those pods is ready now. `uid` is that of their controller.
+    """
+
+    workload: Ref
+    uid: str
+    outcome: Outcome
+    pods: tuple[str, ...]
+    total: int
+    nodes: tuple[str, ...]
+    cause: str
+    reason: str = ""
+    blocks: bool = False
+
+
+class DataLoss(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume whose data is deleted. `owner` is its PVC or PV, or the workload of a temporary volume."""
+
+    type: Literal["local", "pvc", "emptyDir", "ephemeral"]
+    owner: Ref
+    volume: str
+    cause: str
+
+
+class Effects(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of an assessment. `notes` include what could not be checked."""
+
+    workloads: tuple[WorkloadEffect, ...] = ()
+    data: tuple[DataLoss, ...] = ()
+    notes: tuple[str, ...] = ()
+    is_known: bool = True
+    """False if the API did not respond."""
+
+    @property
+    def blockers(self) -> tuple[WorkloadEffect, ...]:
+        return tuple(effect for effect in self.workloads if effect.blocks)

@@ -1,0 +1,140 @@
+"""Works out the Nodes as they will be after a change, and why one of them would not take a pod. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from control_plane.api import meta, node_affinity, node_storage, tolerations
+from control_plane.api.meta import Object
+from kubeforge.inventory import model as inventories
+from kubeforge.operations.effects import model
+from kubeforge.operations.migration import node_by_node
+from kubeforge.stages.builtin_objects import node_labeling
+
+_CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
+_REPAIRED_TAINTS = (
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/unreachable",
+    "node.kubernetes.io/network-unavailable",
+    "node.cloudprovider.kubernetes.io/uninitialized",
+)
+"""Taints of broken or starting nodes. `up` does not finish while one of its machines has them."""
+_HOSTNAME = "kubernetes.io/hostname"
+_PLATFORM_LABEL = re.compile(r"^(topology\.|((beta|node|failure-domain\.beta)\.)?kubernetes\.io/(?!exclude))")
+_UNLIMITED = "1P"
+_MOST_VARIANTS = 12
+
+
+def after_change(
+    nodes: Sequence[Object], inventory: inventories.Inventory | None, disruption: model.Disruption
+) -> dict[str, Object]:
+    """Return the Nodes that remain or join, by name. Without an inventory, machines are only removed."""
+    machines = {
+        machine.name: machine
+        for machine in (inventory.cluster if inventory else ())
+        if disruption.limit is None or machine.name in disruption.limit
+    }
+    result = {meta.name_of(node): node for node in nodes if meta.name_of(node) not in disruption.removed}
+    if inventory is None:
+        return result
+    platforms = list({_platform_labels(node): None for node in nodes})[:_MOST_VARIANTS] or [()]
+    resources = {name for node in nodes for name in (node.get("status") or {}).get("allocatable") or ()}
+    for name, machine in machines.items():
+        if name in result:
+            result[name] = _updated(result[name], node_labeling.patch(inventory, machine, result[name]))
+            continue
+        allocatable = dict.fromkeys(resources, _UNLIMITED) | disruption.capacities.get(name, {})
+        # Its zone is not known yet, so it stands in for each one that the cluster has.
+        for index, labels in enumerate(platforms):
+            node = {
+                "metadata": {
+                    "name": f"{name}~{index}" if index else name,
+                    "labels": dict(labels) | {_HOSTNAME: name, node_storage.NODE_LABEL: name},
+                },
+                "spec": {},
+                "status": {"allocatable": allocatable},
+            }
+            result[meta.name_of(node)] = _updated(node, node_labeling.patch(inventory, machine, node))
+    return result
+
+
+def _platform_labels(node: Object) -> tuple[tuple[str, str], ...]:
+    labels = meta.labels_of(node)
+    return tuple(
+        (key, labels[key]) for key in sorted(labels) if _PLATFORM_LABEL.match(key) and key != _HOSTNAME
+    )
+
+
+def _updated(node: Object, patch: Object) -> Object:
+    labels = {**meta.labels_of(node), **patch.get("metadata", {}).get("labels", {})}
+    taints = (patch.get("spec") or node["spec"]).get("taints") or ()
+    return {
+        "metadata": {
+            "name": meta.name_of(node),
+            "labels": {key: value for key, value in labels.items() if value is not None},
+        },
+        "spec": {
+            "unschedulable": node_by_node.is_cordoned_by_user(node),
+            "taints": [taint for taint in taints if taint["key"] not in (*_REPAIRED_TAINTS, _CORDON["key"])],
+        },
+        "status": {"allocatable": (node.get("status") or {}).get("allocatable") or {}},
+    }
+
+
+def untolerated_taints(pod: Object, node: Object) -> list[Object]:
+    """Return the taints that keep a pod off a node."""
+    tolerated = pod["spec"].get("tolerations") or ()
+    return [
+        taint
+        for taint in node["spec"].get("taints") or ()
+        if taint["effect"] != "PreferNoSchedule" and taint["key"] != _CORDON["key"]
+        if not tolerations.tolerations_tolerate_taint(tolerated, taint)
+    ]
+
+
+def is_evicted_by_taint(pod: Object, old_node: Object, new_node: Object) -> str:
+    """Return the new NoExecute taint that evicts a pod, now or when its toleration expires, or ""."""
+    old = set(map(describe_taint, old_node["spec"].get("taints") or ()))
+    lasting = [item for item in pod["spec"].get("tolerations") or () if "tolerationSeconds" not in item]
+    for taint in new_node["spec"].get("taints") or ():
+        is_new = taint["effect"] == "NoExecute" and describe_taint(taint) not in old
+        if is_new and not tolerations.tolerations_tolerate_taint(lasting, taint):
+            return describe_taint(taint)
+    return ""
+
+
+def describe_taint(taint: Mapping[str, str]) -> str:
+    value = f"={taint['value']}" if taint.get("value") else ""
+    return f"{taint['key']}{value}:{taint['effect']}"
+
+
+def obstacles(pod: Object, node: Object, volumes: Iterable[Object] = ()) -> Iterator[str]:
+    """Yield why a node would not take a pod with these PVs, apart from capacity, as relative clauses."""
+    for taint in untolerated_taints(pod, node):
+        yield f"has the taint {describe_taint(taint)}"
+    if not node_affinity.matches_required_affinity(pod["spec"], node):
+        yield "does not match the pod's node selector or affinity"
+    for volume in volumes:
+        required = (volume["spec"].get("nodeAffinity") or {}).get("required")
+        if required and not any(
+            node_affinity.matches_term(term, node) for term in required["nodeSelectorTerms"]
+        ):
+            yield f"does not match the node affinity of the PV {meta.name_of(volume)}"
+    if node["spec"].get("unschedulable") and not tolerations.tolerations_tolerate_taint(
+        pod["spec"].get("tolerations") or (), _CORDON
+    ):
+        yield "is cordoned"
+
+
+def local_node_of(volume: Object) -> str:
+    """Return the only node that can use a PV, or an empty string."""
+    if name := meta.labels_of(volume).get(node_storage.NODE_LABEL):
+        return name
+    terms = ((volume["spec"].get("nodeAffinity") or {}).get("required") or {}).get("nodeSelectorTerms") or ()
+    for expression in terms[0].get("matchExpressions") or () if len(terms) == 1 else ():
+        if (expression["key"], expression["operator"]) == (_HOSTNAME, "In") and len(
+            expression["values"]
+        ) == 1:
+            return str(expression["values"][0])
+    return ""

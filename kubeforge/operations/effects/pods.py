@@ -1,0 +1,175 @@
+"""Decides what a change does to one running pod, and what keeps it from returning. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal
+
+import msgspec
+
+from control_plane.api import meta, node_affinity
+from control_plane.api.meta import Object
+from kubeforge.operations.effects import model, nodes, requirements
+from kubeforge.operations.effects.model import Ref
+from kubeforge.operations.effects.snapshot import Snapshot
+from kubeforge.operations.migration import node_by_node, workloads
+
+Action = Literal["evict", "migrate", "reboot", "update", "delete", "keep"]
+"""With `keep`, the pod keeps running, but the change takes away something that its replacement may need."""
+_SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
+_DEFAULT_SCHEDULER = "default-scheduler"
+
+
+class Fate(msgspec.Struct, kw_only=True):
+    """What happens to a pod, and why. `obstacle` keeps it from returning."""
+
+    pod: Object
+    action: Action
+    cause: str
+    obstacle: str = ""
+    needs_node: bool = False
+    """Whether the scheduler's filters have to decide."""
+
+    @property
+    def is_evicted(self) -> bool:
+        return self.action in ("evict", "migrate")
+
+
+class Owner(msgspec.Struct, frozen=True):
+    """A pod's controller. `ref` is the name that users know, and `live` is None for an unknown kind."""
+
+    workload: workloads.Workload
+    ref: Ref
+    live: Object | None
+    is_missing: bool
+    parents: tuple[Ref, ...] = ()
+    """The objects that control it, such as a Deployment, a CronJob or a custom resource."""
+
+    @classmethod
+    def find(cls, workload: workloads.Workload, cluster: Snapshot) -> Owner:
+        ref = Ref(workload.kind, workload.namespace, workload.name)
+        if (workload.api_version, workload.kind) not in workloads.CONTROLLERS:
+            return cls(workload, ref, None, is_missing=not workload.api_version)
+        live = cluster.get(workload.kind, workload.namespace, workload.name)
+        if live is None or meta.uid_of(live) != workload.uid:
+            return cls(workload, ref, None, is_missing=True)
+        parents = _controller_refs(live)
+        if parents and parents[0].kind == "Deployment":
+            ref = parents[0]
+            parents += _controller_refs(cluster.get(ref.kind, ref.namespace, ref.name) or {})
+        return cls(workload, ref, live, is_missing=False, parents=parents)
+
+    @property
+    def wanted_pods(self) -> int | None:
+        return workloads.pods_wanted_by(self.live, self.workload) if self.live else None
+
+
+def _controller_refs(obj: Object) -> tuple[Ref, ...]:
+    parent = meta.controller_of(obj)
+    return (Ref(parent["kind"], meta.namespace_of(obj), parent["name"]),) if parent else ()
+
+
+class Forecast:
+    """Compares pods with a change. `future` has the Nodes as they will be."""
+
+    def __init__(self, cluster: Snapshot, future: Mapping[str, Object], disruption: model.Disruption) -> None:
+        self._cluster, self._future, self._disruption = cluster, future, disruption
+
+    def fate_of(self, pod: Object, owner: Owner) -> Fate | None:
+        """Return None if the change does not concern the pod."""
+        node = self._cluster.get("Node", "", pod["spec"]["nodeName"])
+        if node is None or (found := self._action(pod, owner, node)) is None:
+            return None
+        fate = Fate(pod=pod, action=found[0], cause=found[1])
+        if fate.action == "reboot":
+            fate.obstacle = self._lacking_object(fate, owner) or (self._no_retry(owner) if owner.live else "")
+        elif fate.action not in ("update", "delete"):
+            fate.obstacle = (
+                (self._no_controller(pod, owner) if fate.is_evicted else "")
+                or self._local_volume_obstacle(pod)
+                or self._lacking_object(fate, owner)
+            )
+            pinned_node = owner.live["spec"]["template"]["spec"].get("nodeName") if owner.live else None
+            if pinned_node and pinned_node not in self._future:
+                fate.obstacle = (
+                    fate.obstacle or f"its template names the node {pinned_node}, which is removed"
+                )
+            fate.needs_node = not (
+                fate.obstacle
+                or pinned_node
+                or owner.is_missing
+                or owner.workload.kind == "DaemonSet"
+                or pod["spec"].get("schedulerName", _DEFAULT_SCHEDULER) != _DEFAULT_SCHEDULER
+            )
+        return fate
+
+    def _action(self, pod: Object, owner: Owner, node: Object) -> tuple[Action, str] | None:
+        change, name, is_daemon = self._disruption, meta.name_of(node), owner.workload.kind == "DaemonSet"
+        for ref in (owner.ref, *owner.parents, Ref("Namespace", "", owner.ref.namespace)):
+            if ref in change.deleted:
+                return "delete", change.deleted[ref]
+        if name in change.removed:
+            return None if is_daemon else ("evict", change.removed[name])
+        future_node = self._future[name]
+        if taint := nodes.is_evicted_by_taint(pod, node, future_node):
+            return "delete" if is_daemon else "evict", f"{name} gets the taint {taint}"
+        if is_daemon and [
+            node_affinity.matches_required_affinity(pod["spec"], n) for n in (node, future_node)
+        ] == [True, False]:
+            return "delete", f"the labels of {name} change"
+        for replacement in change.replacements:
+            if replacement.selects(pod, node) and not (change.resumes and owner.is_missing):
+                return "migrate", replacement.cause
+        # A node that its administrator has cordoned is not drained.
+        if name in change.drained and not is_daemon and not node_by_node.is_cordoned_by_user(node):
+            return "evict", change.drained[name]
+        if owner.ref in change.updated:
+            return "update", change.updated[owner.ref]
+        if name in change.rebooted:
+            return "reboot", change.rebooted[name]
+        return self._new_dependency_loss(pod, owner, node)
+
+    def _new_dependency_loss(self, pod: Object, owner: Owner, node: Object) -> tuple[Action, str] | None:
+        """What a pod lacks already is not this change's doing."""
+        change, name = self._disruption, meta.name_of(node)
+        if ref := self._deleted_object(pod, owner):
+            return "keep", change.deleted[ref]
+        if change.relabels and not owner.is_missing and owner.workload.kind != "DaemonSet":
+            volumes = list(requirements.bound_volumes(pod, self._cluster).values())
+            if set(nodes.obstacles(pod, self._future[name], volumes)) - set(
+                nodes.obstacles(pod, node, volumes)
+            ):
+                return "keep", f"the labels or taints of {name} change"
+        return None
+
+    def _no_controller(self, pod: Object, owner: Owner) -> str:
+        if owner.is_missing and meta.annotations_of(pod).get(_SAFE_TO_EVICT) != "true":
+            return "no controller would recreate it"
+        return self._no_retry(owner)
+
+    def _no_retry(self, owner: Owner) -> str:
+        """A Job counts a disrupted pod as failed, unless a policy says otherwise."""
+        if owner.workload.kind != "Job" or not owner.live:
+            return ""
+        spec, failed = owner.live["spec"], (owner.live.get("status") or {}).get("failed", 0)
+        is_last_attempt = not spec.get("podFailurePolicy") and failed >= spec.get("backoffLimit", 6)
+        return "the Job would fail, because its backoffLimit allows no retry" if is_last_attempt else ""
+
+    def _local_volume_obstacle(self, pod: Object) -> str:
+        for claim, volume in requirements.bound_volumes(pod, self._cluster).items():
+            name = nodes.local_node_of(volume)
+            if name in self._disruption.removed:
+                return f"its local volume {claim} is on {name}, which is removed"
+            if name in self._future and (obstacle := next(nodes.obstacles(pod, self._future[name]), "")):
+                return f"its local volume {claim} is on {name}, which then {obstacle}"
+        return ""
+
+    def _deleted_object(self, pod: Object, owner: Owner) -> Ref | None:
+        if not self._disruption.reconfigured.isdisjoint((owner.ref, *owner.parents)):
+            return None
+        return requirements.deleted_object(pod, self._cluster, self._disruption.deleted)
+
+    def _lacking_object(self, fate: Fate, owner: Owner) -> str:
+        if ref := self._deleted_object(fate.pod, owner):
+            return f"its {ref.kind} {ref.name} is deleted"
+        return "" if fate.action == "keep" else requirements.missing_object(fate.pod, self._cluster)

@@ -1,0 +1,58 @@
+"""Reads what an assessment needs from the API, with one list for each kind."""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.api import meta, resources
+from control_plane.api.meta import Object
+from control_plane.client import rest
+from kubeforge.operations.effects.model import Ref
+from kubeforge.operations.migration import workloads
+
+_WHOLE = (
+    resources.NODES,
+    resources.NAMESPACES,
+    resources.PODS,
+    resources.PERSISTENT_VOLUMES,
+    resources.PERSISTENT_VOLUME_CLAIMS,
+    resources.RESOURCE_QUOTAS,
+    resources.DEPLOYMENTS,
+    *workloads.CONTROLLERS.values(),
+)
+_NAMES_ONLY = (resources.CONFIG_MAPS, resources.SECRETS)
+_PAGE_SIZE = 2000
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """The cluster's objects by kind. Of ConfigMaps and Secrets, it has only the names."""
+
+    objects: dict[str, dict[Ref, Object]]
+
+    def get(self, kind: str, namespace: str, name: str) -> Object | None:
+        return self.objects[kind].get(Ref(kind, namespace, name))
+
+    def all(self, kind: str) -> list[Object]:
+        return list(self.objects[kind].values())
+
+    def volume_of(self, claim: Object) -> Object | None:
+        return self.get("PersistentVolume", "", claim["spec"].get("volumeName") or "")
+
+
+async def read(api: rest.Client) -> Snapshot:
+    """Raises: rest.Unavailable, api_errors.StatusError."""
+    objects: dict[str, dict[Ref, Object]] = {}
+    for resource in (*_WHOLE, *_NAMES_ONLY):
+        found = objects[resource.kind] = {}
+        is_name_only, token = resource in _NAMES_ONLY, ""
+        while True:
+            page = await api.list(
+                resource, limit=_PAGE_SIZE, continue_token=token, metadata_only=is_name_only
+            )
+            for item in page.items:
+                item["metadata"].pop("managedFields", None)
+                ref = Ref(resource.kind, meta.namespace_of(item), meta.name_of(item))
+                found[ref] = {} if is_name_only else item
+            if not (token := page.continue_token):
+                break
+    return Snapshot(objects)

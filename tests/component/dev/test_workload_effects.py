@@ -1,0 +1,366 @@
+"""The effect of changes on workloads, with a real API server and controllers, and simulated nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterator
+
+import msgspec
+import pytest
+
+from control_plane.api import meta, node_storage, resources
+from kubeforge import api_session, errors, progress
+from kubeforge.dev import launch
+from kubeforge.inventory import model as inventories
+from kubeforge.operations.effects import assessment, changes, guard, report, snapshot, stranded_pods
+from kubeforge.operations.effects.model import Disruption, Effects, Ref, Replacement
+from kubeforge.operations.migration import pod_restarts, workloads
+from kubeforge.stages.addons import objects, server_side_apply
+from kubeforge.stages.builtin_objects import node_labeling
+from kubeforge.state import local as states
+from kubeforge.workflows import pipeline, workload_guard
+from tests.support.waiting import eventually
+from tests.unit.kubeforge.operations.migration.sites import load_inventory
+
+FIRST, SECOND = "node-1", "node-2"
+HOSTNAME = "kubernetes.io/hostname"
+EVERY_POD = [Replacement("a migration", lambda pod, node: True)]
+
+
+def machine(name: str, group: str = "control_plane", **fields) -> inventories.Machine:
+    return inventories.Machine(name=name, address="10.88.0.11", groups=(group,), **fields)
+
+
+class Site:
+    """One namespace of the module's cluster."""
+
+    def __init__(self, running: launch.RunningCluster, directory, namespace: str) -> None:
+        self.namespace, self.state = namespace, states.ClusterState(directory / "state")
+        states.write_atomic(self.state.super_admin_kubeconfig, running.kubeconfig.read_bytes())
+        self._inventory = load_inventory(directory)
+        self.create(resources.NAMESPACES, namespace)
+        eventually(lambda: self.items(resources.SERVICE_ACCOUNTS), "the default ServiceAccount")
+
+    def inventory(self, *machines: inventories.Machine) -> inventories.Inventory:
+        machines = machines or (machine(FIRST), machine(SECOND))
+        return msgspec.structs.replace(self._inventory, machines=machines)
+
+    def call(self, work):
+        return api_session.run(self.state, work)
+
+    def _scope(self, resource) -> str:
+        return self.namespace if resource.namespaced else ""
+
+    def create(self, resource, name: str, labels=None, **fields):
+        body = {"metadata": {"name": name, "labels": labels or {}}, **fields}
+        return self.call(lambda api: api.create(resource, body, self._scope(resource)))
+
+    def patch(self, resource, name: str, patch) -> None:
+        self.call(lambda api: api.patch(resource, name, patch, self._scope(resource)))
+
+    def delete(self, resource, name: str) -> None:
+        self.call(lambda api: api.delete(resource, name, self._scope(resource)))
+
+    def items(self, resource=resources.PODS):
+        return self.call(lambda api: api.list(resource, self._scope(resource))).items
+
+    def deploy(self, name: str, replicas=1, *, on="", cpu="", kind=resources.DEPLOYMENTS, **spec) -> None:
+        main = {"name": "main", "image": "web", "resources": {"requests": {"cpu": cpu} if cpu else {}}}
+        spec = {"terminationGracePeriodSeconds": 0, "containers": [main], **spec}
+        if on:
+            term = {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [on]}]}
+            preferred = [{"weight": 100, "preference": term}]
+            spec["affinity"] = {
+                "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}
+            }
+        template = {"metadata": {"labels": {"app": name}}, "spec": spec}
+        size = {"replicas": replicas} if kind is not resources.DAEMON_SETS else {}
+        self.create(
+            kind, name, spec={"selector": {"matchLabels": {"app": name}}, "template": template, **size}
+        )
+
+    def local_volume(self, node: str):
+        """Returns the volumes of a pod that uses a new local PV."""
+        size, modes = {"storage": "1Gi"}, {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
+        term = {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]}
+        spec = {
+            "capacity": size,
+            "csi": {"driver": node_storage.DRIVER, "volumeHandle": self.namespace},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        }
+        self.create(
+            resources.PERSISTENT_VOLUMES, self.namespace, {node_storage.NODE_LABEL: node}, spec=spec | modes
+        )
+        claim = {"resources": {"requests": size}, "volumeName": self.namespace}
+        self.create(resources.PERSISTENT_VOLUME_CLAIMS, "data", spec=claim | modes)
+        return [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+
+    def wait_for_ready(self, count: int) -> None:
+        eventually(
+            lambda: sum(meta.is_condition_true(pod, "Ready") for pod in self.items()) == count, "ready pods"
+        )
+
+    def effects(self, inventory: inventories.Inventory | None = None, **fields) -> Effects:
+        found = assessment.assess(self.state, inventory, Disruption(**fields))
+        assert found.is_known and not any("not known" in note for note in found.notes), found.notes
+        return msgspec.structs.replace(
+            found,
+            workloads=tuple(item for item in found.workloads if item.workload.namespace == self.namespace),
+            data=tuple(loss for loss in found.data if loss.owner.namespace == self.namespace),
+        )
+
+
+def outcomes(effects: Effects) -> dict[str, str]:
+    return {effect.workload.name: effect.outcome for effect in effects.workloads}
+
+
+def reasons(effects: Effects) -> dict[str, str]:
+    return {effect.workload.name: effect.reason for effect in effects.blockers}
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[launch.RunningCluster]:
+    with launch.start(launch.Options(nodes=2)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def site(running: launch.RunningCluster, tmp_path) -> Iterator[Site]:
+    site = Site(running, tmp_path, f"t-{meta.new_uid()[:8]}")
+    yield site
+    site.delete(resources.NAMESPACES, site.namespace)
+    eventually(lambda: not site.items(), "the pods' deletion")
+
+
+def test_removed_node_takes_down_the_pods_that_fit_nowhere_else(site: Site) -> None:
+    cpus = int(site.items(resources.NODES)[0]["status"]["allocatable"]["cpu"])
+    site.deploy("web", 2, on=SECOND, volumes=[{"name": "cache", "emptyDir": {}}])
+    site.deploy("db", volumes=site.local_volume(SECOND))
+    site.deploy("pinned", nodeSelector={HOSTNAME: SECOND})
+    site.deploy("large", 2, cpu=f"{cpus * 600}m")
+    site.deploy("agent", kind=resources.DAEMON_SETS)
+    site.create(
+        resources.PODS, "bare", spec={"nodeName": SECOND, "containers": [{"name": "a", "image": "a"}]}
+    )
+    site.wait_for_ready(9)
+
+    effects = site.effects(removed={SECOND: "removed"})
+    assert outcomes(effects) == {"web": "restarts"} | dict.fromkeys(("db", "pinned", "large", "bare"), "down")
+    assert reasons(effects) == {
+        "db": f"its local volume data is on {SECOND}, which is removed",
+        "pinned": "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector",
+        "large": "0/1 nodes are available: 1 Insufficient cpu",
+        "bare": "no controller would recreate it",
+    }
+    assert [(loss.type, loss.owner.name) for loss in effects.data] == [("local", "data"), ("emptyDir", "web")]
+    replaced = site.inventory(machine(FIRST), machine("new"))
+    assert reasons(site.effects(replaced, removed={SECOND: "removed"})).keys() == {"db", "pinned", "bare"}
+    small = {"new": {"cpu": "1m"}}
+    assert "large" in reasons(site.effects(replaced, removed={SECOND: "removed"}, capacities=small))
+    assert reasons(site.effects(site.inventory(), drained={SECOND: "drained"})).keys() == {"bare"}
+
+    context = pipeline.Context(
+        state=site.state, reporter=progress.SilentReporter(), now=None, checks_workloads=True
+    )
+    check = workload_guard.drain_check(context, site.inventory(), "kubeforge up --packages")
+    check([FIRST])
+    with pytest.raises(guard.WorkloadsAtRisk, match="/bare: 1 pod would stay down") as refusal:
+        check([SECOND])
+    assert refusal.value.hint.endswith("kubeforge up --packages --allow-downtime")
+    allowed = msgspec.structs.replace(context, allows_downtime=True)
+    workload_guard.drain_check(allowed, site.inventory(), "")([SECOND])
+
+
+def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(site: Site) -> None:
+    site.deploy("db", volumes=site.local_volume(FIRST))
+    site.deploy("web", on=FIRST)
+    site.wait_for_ready(2)
+    grown = site.inventory(machine(FIRST), machine(SECOND, "workers"))
+    disruption = Disruption()
+    changes.add_pending_objects(disruption, grown, site.state, ())
+    assert disruption.relabels and not disruption.notes
+    effects = site.effects(grown, relabels=True)
+    assert outcomes(effects) == {"db": "at_risk"}
+    with pytest.raises(guard.WorkloadsAtRisk, match="control-plane:NoSchedule") as refusal:
+        guard.enforce(effects, print, allows_downtime=False, command="kubeforge up")
+    assert f"set `kubeforge_node_taints: []` for {FIRST}" in refusal.value.hint
+    untainted = site.inventory(machine(FIRST, taints=()), machine(SECOND, "workers"))
+    assert not site.effects(untainted, relabels=True).workloads
+    evicting = site.inventory(machine(FIRST, taints=({"key": "a", "effect": "NoExecute"},)), machine(SECOND))
+    assert outcomes(site.effects(evicting, relabels=True)) == {"db": "down", "web": "restarts"}
+
+    def apply(inventory: inventories.Inventory) -> None:
+        node = site.items(resources.NODES)[0]
+        site.patch(resources.NODES, FIRST, node_labeling.patch(inventory, inventory.machines[0], node))
+
+    apply(grown)
+    try:
+        assert site.call(stranded_pods.find) == stranded_pods.StrandedPods()
+        site.delete(resources.PODS, meta.name_of(site.items()[0]))
+        (problem,) = eventually(lambda: site.call(stranded_pods.find).problems, "the Pending pod")
+        assert f"is Pending: its local volume data is on {FIRST}, which has the taint" in problem
+        site.patch(resources.NODES, FIRST, {"spec": {"unschedulable": True}})
+        apply(untainted)
+        stranded = site.call(stranded_pods.find)
+        assert not stranded.problems and stranded.warnings[0].endswith("which is cordoned")
+    finally:
+        site.patch(resources.NODES, FIRST, {"spec": {"unschedulable": None, "taints": None}})
+
+
+def test_admission_is_asked_once_for_each_workload_and_a_pod_frees_its_quota(site: Site, monkeypatch) -> None:
+    site.create(resources.RESOURCE_QUOTAS, "a-full", spec={"hard": {"pods": "4"}})
+    site.create(resources.RESOURCE_QUOTAS, "b-cpu", spec={"hard": {"requests.cpu": "400m"}})
+    site.deploy("web", 3, cpu="100m")
+    site.deploy("db", cpu="100m", kind=resources.STATEFUL_SETS)
+    site.wait_for_ready(4)
+    requests, send = [], api_session.Client.send
+
+    async def record(self, method, path, **options):
+        requests.append((method, "dryRun" in (options.get("params") or {})))
+        return await send(self, method, path, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(api_session.Client, "send", record)
+        assert outcomes(site.effects(replacements=EVERY_POD)) == {"web": "restarts", "db": "restarts"}
+    assert [request for request in requests if request[0] != "GET"] == [("POST", True)] * 2
+
+    site.patch(resources.RESOURCE_QUOTAS, "b-cpu", {"spec": {"hard": {"requests.cpu": "300m"}}})
+    eventually(
+        lambda: site.items(resources.RESOURCE_QUOTAS)[1]["status"]["hard"]["requests.cpu"] == "300m", "it"
+    )
+    assert (
+        "exceeded quota: b-cpu, even without the old pod"
+        in reasons(site.effects(replacements=EVERY_POD))["web"]
+    )
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    site.patch(resources.NAMESPACES, site.namespace, {"metadata": {"labels": labels}})
+    eventually(
+        lambda: "violates PodSecurity" in reasons(site.effects(replacements=EVERY_POD))["db"], "the rejection"
+    )
+
+
+def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None:
+    site.create(resources.CONFIG_MAPS, "settings")
+    site.create(resources.SECRETS, "key")
+    site.create(resources.SERVICE_ACCOUNTS, "robot")
+    settings = [{"name": "a", "configMap": {"name": "settings"}}]
+    site.deploy("configured", volumes=settings)
+    site.deploy("broken", volumes=settings, readinessGates=[{"conditionType": "example.com/never"}])
+    site.deploy("secret", volumes=[{"name": "a", "projected": {"sources": [{"secret": {"name": "key"}}]}}])
+    site.deploy("optional", volumes=[{"name": "a", "secret": {"secretName": "key", "optional": True}}])
+    site.deploy("robot", serviceAccountName="robot")
+    site.wait_for_ready(4)
+
+    def change(action: str, kind: str, name: str):
+        key = objects.Key("", kind, site.namespace, name)
+        return "shop", server_side_apply.Change(action=action, key=key, replaces_pods=action == "update")
+
+    removal = Disruption()
+    deletions = [
+        ("ConfigMap", "settings"),
+        ("Secret", "key"),
+        ("Deployment", "robot"),
+        ("ServiceAccount", "robot"),
+    ]
+    changes.add_addons(
+        removal, [*(change("delete", *item) for item in deletions), change("update", "Deployment", "secret")]
+    )
+    effects = site.effects(site.inventory(), **msgspec.structs.asdict(removal))
+    assert outcomes(effects) == {
+        "configured": "at_risk",
+        "broken": "at_risk",
+        "robot": "deleted",
+        "secret": "restarts",
+    }
+    assert reasons(effects) == {"configured": "its ConfigMap settings is deleted"}
+
+    site.delete(resources.CONFIG_MAPS, "settings")
+    site.delete(resources.SECRETS, "key")
+    site.delete(resources.SERVICE_ACCOUNTS, "robot")
+    effects = site.effects(replacements=EVERY_POD)
+    assert (outcomes(effects)["broken"], outcomes(effects)["optional"]) == ("down", "restarts")
+    found = reasons(effects)
+    assert "service account" in found.pop("robot")
+    assert found == {
+        "configured": "its ConfigMap settings does not exist",
+        "secret": "its Secret key does not exist",
+    }
+
+
+def test_removed_features_put_their_users_at_risk(site: Site) -> None:
+    site.create(resources.RUNTIME_CLASSES, "sandbox", handler="runsc")
+    site.deploy("sandboxed", runtimeClassName="sandbox")
+    site.deploy("db", volumes=site.local_volume(FIRST))
+    site.deploy("web")
+    site.wait_for_ready(3)
+    deleted = {Ref("RuntimeClass", "", "sandbox"): "", Ref("CSIDriver", "", node_storage.DRIVER): ""}
+    assert reasons(site.effects(site.inventory(), deleted=dict.fromkeys(deleted, "off"))) == {
+        "sandboxed": "its RuntimeClass sandbox is deleted",
+        "db": f"its CSIDriver {node_storage.DRIVER} is deleted",
+    }
+
+
+def test_tenant_text_is_escaped_and_a_malformed_object_is_skipped(site: Site, monkeypatch) -> None:
+    owner = {
+        "apiVersion": "x/v1",
+        "kind": "Evil\x1b[2J\nline",
+        "name": "n" * 5000,
+        "uid": "1",
+        "controller": True,
+    }
+    spec = {"nodeName": FIRST, "containers": [{"name": "a", "image": "a"}]}
+    pod = {"metadata": {"name": "owned", "ownerReferences": [owner]}, "spec": spec}
+    site.call(lambda api: api.create(resources.PODS, pod, site.namespace))
+    site.deploy("damaged")
+    site.wait_for_ready(2)
+    read = snapshot.read
+
+    async def read_damaged(api):
+        cluster = await read(api)
+        for replica_set in cluster.all("ReplicaSet"):
+            replica_set["spec"]["template"] = None
+        return cluster
+
+    monkeypatch.setattr(snapshot, "read", read_damaged)
+    effects = site.effects(replacements=EVERY_POD)
+    many = msgspec.structs.replace(effects, workloads=effects.workloads * 1500)
+    lines = report.lines(many)
+    assert "Evil\\u001b[2J\\nline" in lines[0] and lines[-1].endswith("is malformed, and was skipped")
+    assert len(lines) < 3 * report.MOST_ROWS and max(map(len, lines)) < 2 * report.MOST_CHARACTERS
+    assert json.loads(msgspec.json.encode(report.document(many)))["omitted"] == 500
+
+
+@pytest.mark.parametrize("obstacle", ["degraded", "budget", "finalizer"])
+def test_allowed_downtime_gets_a_migration_past_a_broken_workload(site: Site, obstacle: str) -> None:
+    site.deploy("web", 2)
+    site.wait_for_ready(2)
+    if obstacle == "degraded":
+        site.create(resources.RESOURCE_QUOTAS, "none", spec={"hard": {"pods": "0"}})
+        site.delete(resources.PODS, meta.name_of(site.items()[0]))
+        site.wait_for_ready(1)
+    elif obstacle == "budget":
+        spec = {"maxUnavailable": 0, "selector": {"matchLabels": {"app": "web"}}}
+        site.create(resources.POD_DISRUPTION_BUDGETS, "web", spec=spec)
+    stuck = meta.name_of(site.items()[0])
+    if obstacle == "finalizer":
+        site.patch(resources.PODS, stuck, {"metadata": {"finalizers": ["example.com/forever"]}})
+    old, downtime = set(map(meta.uid_of, site.items())), workloads.Downtime(print)
+
+    def replace() -> bool:
+        # On a busy machine, the short stall time can also expire right after an eviction.
+        with contextlib.suppress(errors.VerifyError):
+            site.call(
+                lambda api: pod_restarts.replace_pods(
+                    api, lambda pod: meta.uid_of(pod) in old, print, stall_seconds=0.5, downtime=downtime
+                )
+            )
+            return True
+        return False
+
+    try:
+        eventually(replace, "the migration's end")
+        assert all(meta.is_deleting(pod) for pod in site.items() if meta.uid_of(pod) in old)
+    finally:
+        if obstacle == "finalizer":
+            site.patch(resources.PODS, stuck, {"metadata": {"finalizers": None}})
