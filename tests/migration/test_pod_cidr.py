@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import shlex
 from collections.abc import Iterator
 
 import pytest
@@ -24,7 +25,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadedCluster]:
 def assert_all_in(site: LoadedCluster, cidr: str, mask: int) -> None:
     nodes = site.cluster.get("nodes")["items"]
     ranges = {node["metadata"]["name"]: ipaddress.ip_network(node["spec"]["podCIDR"]) for node in nodes}
-    assert len(set(ranges.values())) == 5 and not any(node["spec"].get("unschedulable") for node in nodes)
+    assert len(set(ranges.values())) == len(nodes) and not any(
+        node["spec"].get("unschedulable") for node in nodes
+    )
     assert all(net.subnet_of(ipaddress.ip_network(cidr)) and net.prefixlen == mask for net in ranges.values())
     for pod in site.pods().values():
         assert ipaddress.ip_address(pod["status"]["podIP"]) in ranges[pod["spec"]["nodeName"]]
@@ -41,11 +44,14 @@ def test_pod_cidr_grows_without_restarts(site: LoadedCluster) -> None:
 
 def test_pod_cidr_moves(site: LoadedCluster) -> None:
     cluster = site.cluster
-    spec = {"terminationGracePeriodSeconds": 1, "containers": [container("sleep", "infinity")]}
+    script = "trap 'sleep 2; touch /results/graceful; exit' TERM; while true; do sleep 1; done"
+    spec = {
+        "containers": [container("sh", "-c", script, volumeMounts=[{"name": "r", "mountPath": "/results"}])],
+        "volumes": [{"name": "r", "hostPath": {"path": "/var/tmp/results", "type": "DirectoryOrCreate"}}],
+    }
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "static", "namespace": "kube-system"}}
-    cluster.on(
-        "w1", f"mkdir -p $(dirname {_STATIC_POD}); echo '{json.dumps(pod | {'spec': spec})}' >{_STATIC_POD}"
-    )
+    manifest = shlex.quote(json.dumps(pod | {"spec": spec}))
+    cluster.on("w1", f"mkdir -p $(dirname {_STATIC_POD}); echo {manifest} >{_STATIC_POD}")
 
     def static_address() -> str:
         arguments = ("-n", "kube-system", "get", "pod", "static-w1", "-o", "jsonpath={.status.podIP}")
@@ -53,6 +59,7 @@ def test_pod_cidr_moves(site: LoadedCluster) -> None:
 
     eventually(static_address, seconds=120, what="the static pod")
     cluster.kubectl("label", "node", "w1", "example.com/kept=yes")
+    uid = cluster.get("node", "w1")["metadata"]["uid"]
     site.change(pod_cidr="172.20.0.0/16")
     assert "pod_cidr, step 3 of 3" in cluster.kubeforge("plan", expect=2, seconds=600).stdout
     refused = cluster.kubeforge("up", expect=errors.MachineError.exit_code, seconds=600)
@@ -62,6 +69,8 @@ def test_pod_cidr_moves(site: LoadedCluster) -> None:
     assert_all_in(site, "172.20.0.0/16", 24)
     assert static_address().startswith("172.20.")
     assert cluster.get("node", "w1")["metadata"]["labels"]["example.com/kept"] == "yes"
+    assert cluster.get("node", "w1")["metadata"]["uid"] == uid
+    assert "graceful" in cluster.on("w1", "ls /var/tmp/results")
     assert cluster.get("csinode", "w1")["spec"]["drivers"]
     for name in cluster.addresses:
         assert "10.244." not in cluster.on(

@@ -155,6 +155,8 @@ class _Mover:
             return f"the EndpointSlice controller has given {meta.name_of(alias)} no ready endpoint"
         await self._api.update(SERVICES, moved, params=address_reassignment.PARAMETERS)
         self._used |= set(addresses)
+        if alias:
+            await aliases.note_move(self._api, alias, addresses)
         await self._delete_aliases_with(own_aliases, addresses)
         return ""
 

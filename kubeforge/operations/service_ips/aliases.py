@@ -14,6 +14,7 @@ from kubeforge import api_session
 from kubeforge.config import families
 
 LABEL = "kubeforge.io/old-cluster-ip"
+_MOVED_TO = "kubeforge.io/moved-to"
 SERVICE_NAME_LABEL = "kubernetes.io/service-name"
 _SLICE_MANAGER_LABEL = "endpointslice.kubernetes.io/managed-by"
 _SLICE_CONTROLLER = "endpointslice-controller.k8s.io"
@@ -125,6 +126,12 @@ async def can_take_over(api: rest.Client, service: Object, alias: Object) -> boo
     if not service["spec"].get("selector") or service["spec"]["selector"] != alias["spec"].get("selector"):
         return True
     return await ready_families(service) & set(alias["spec"]["ipFamilies"]) <= await ready_families(alias)
+
+
+async def note_move(api: rest.Client, alias: Object, addresses: Sequence[families.Address]) -> None:
+    """Say where the Service is now. A third-party proxy that ignored the duplicate also reads it again."""
+    patch = {"metadata": {"annotations": {_MOVED_TO: ",".join(map(str, addresses))}}}
+    await api.patch(SERVICES, meta.name_of(alias), patch, meta.namespace_of(alias))
 
 
 async def _slices(api: rest.Client, key: meta.ObjectKey) -> list[Object]:
