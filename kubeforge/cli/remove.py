@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import Annotated
 
+import msgspec
 import typer
 
 from kubeforge import errors
@@ -49,7 +50,9 @@ def remove(
         if not output.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "remove") as active_session:
-        connected_inventory = provisioning.with_connections(cluster_inventory, state)
+        connected_inventory = msgspec.structs.replace(
+            provisioning.with_connections(cluster_inventory, state), allows_downtime=allow_downtime
+        )
         to_remove = stage.find_members(connected_inventory, state, names)
         cloud_names = [member.name for member in to_remove if not member.own]
         if cloud_names and clouds.is_cloud_provider(cluster_inventory.settings):

@@ -113,6 +113,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Whether `settings.api` comes from a migration, and so need not fit the machines."""
     allows_pod_restarts: bool = False
     """Whether a new node CIDR mask size also applies to existing nodes, which is a migration."""
+    allows_downtime: bool = False
+    """Whether a drain may evict a workload's last ready pod, after waiting for another one."""
 
     def coexisting_values(self, kind: str) -> Mapping[str, str]:
         """Return the values that have to work beside the settings during a migration of this kind."""

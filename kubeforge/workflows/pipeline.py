@@ -221,6 +221,7 @@ def run(
     """
     if not inventory.migration:
         migration_record.require_finished(context.state)
+    inventory = msgspec.structs.replace(inventory, allows_downtime=context.allows_downtime)
     outcome = Outcome(inventory=inventory, packages=packages)
     for stage in stages:
         if not stage.needed(outcome):

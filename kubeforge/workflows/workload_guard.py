@@ -5,8 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Sequence
 
-import msgspec
-
 from kubeforge.inventory import model
 from kubeforge.operations.effects import assessment, changes, guard
 from kubeforge.operations.effects.model import Disruption, Effects
@@ -82,7 +80,8 @@ def drain_check(
             effects = effects_of_draining_each_node()
             here = tuple(effect for effect in effects.blockers if not set(effect.nodes).isdisjoint(names))
             outcome = f"no pod on {', '.join(sorted(names))} was disrupted"
-            _enforce(context, msgspec.structs.replace(effects, workloads=here, data=()), command, outcome)
+            notes = () if effects.is_known else effects.notes
+            _enforce(context, Effects(workloads=here, notes=notes), command, outcome)
 
     return check
 

@@ -59,7 +59,7 @@ def test_node_is_removed(site: Site) -> None:
         if prepare := getattr(product, "prepare_removal", None):
             prepare(site.stack, removed)
     site.write_inventory({name: WORKERS[name] for name in remaining}, dns=DNS)
-    site.kubeforge("up", "--yes")
+    site.kubeforge("up", "--yes", "--allow-downtime")  # An operator replaces the local volume of its pod.
     assert removed not in site.stack.cluster.kubectl("get", "nodes", "-o", "name")
 
 

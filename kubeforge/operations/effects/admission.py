@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from fractions import Fraction
 from http import HTTPStatus
 
 import msgspec
@@ -15,6 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import api_session
+from kubeforge.operations.effects import requirements
 
 _SET_BY_THE_CLUSTER = ("nodeName", "priority", "preemptionPolicy", "overhead", "ephemeralContainers")
 _PREFIX = re.compile(r'^pods? "[^"]*" is forbidden: ')
@@ -99,7 +99,7 @@ def _quota_problem(pod: Object, exceeded: re.Match[str], quotas: Sequence[Object
     ]
     for name, usage, limits in candidates:
         for resource in sorted(usage.keys() & limits.keys()):
-            freed = _usage(pod["spec"], resource)
+            freed = requirements.amount_used(pod["spec"], resource)
             needed = quantity.parse(requested[resource]) if resource in requested else freed
             if needed and quantity.parse(usage[resource]) - freed + needed > quantity.parse(limits[resource]):
                 return (
@@ -107,21 +107,3 @@ def _quota_problem(pod: Object, exceeded: re.Match[str], quotas: Sequence[Object
                     f"{limits[resource]}, and {usage[resource]} is used"
                 )
     return ""
-
-
-def _usage(spec: Object, resource: str) -> Fraction:
-    """Return how much a pod counts toward one of a quota's resources."""
-    if resource in ("pods", "count/pods"):
-        return Fraction(1)
-    field = "limits" if resource.startswith("limits.") else "requests"
-    name = resource.removeprefix(f"{field}.")
-
-    def amount(holder: Object) -> Fraction:
-        return quantity.parse(((holder.get("resources") or {}).get(field) or {}).get(name, 0))
-
-    sidecars = peak = Fraction(0)
-    for container in spec.get("initContainers") or ():
-        peak = max(peak, sidecars + amount(container))
-        sidecars += amount(container) if container.get("restartPolicy") == "Always" else 0
-    total = amount(spec) or max(peak, sidecars + sum(map(amount, spec["containers"])))
-    return total + quantity.parse((spec.get("overhead") or {}).get(name, 0)) if total else total

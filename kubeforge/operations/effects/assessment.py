@@ -45,7 +45,9 @@ def assess(
     try:
         assessment = api_session.run(state, compare)
     except errors.VerifyError as error:
-        return model.Effects(notes=(error.message, *disruption.notes), is_known=False)
+        return model.Effects(
+            notes=(f"the workloads were not checked: {error.message}", *disruption.notes), is_known=False
+        )
     assessment.check_scheduling()
     return assessment.effects()
 
@@ -74,7 +76,7 @@ class _Assessment:
                         self._pods[workloads.workload_of(pod)].append(pod)
             except model.MALFORMED:
                 self._skip(Ref("Pod", meta.namespace_of(pod), meta.name_of(pod)))
-        forecast = Forecast(cluster, self._future, disruption)
+        forecast = Forecast(cluster, self._running, self._future, disruption)
         for workload, pods in self._pods.items():
             try:
                 owner = Owner.find(workload, cluster)
@@ -216,7 +218,7 @@ class _Assessment:
 
     def _unused_volume_notes(self) -> Iterator[str]:
         """Name the local volumes of CronJobs and of workloads without replicas that get a new obstacle."""
-        if not self._disruption.relabels:
+        if not self._disruption.changes_nodes:
             return
         used = {
             Ref(requirements.PVC, meta.namespace_of(pod), name)
@@ -242,9 +244,9 @@ def _owner_of(volume: Object) -> Ref:
 
 
 def _last_pod_warning(fate: Fate, wanted: int) -> str:
-    if fate.action == "migrate" and wanted > 1:
+    if fate.action in ("drain", "migrate") and wanted > 1:
         return (
-            f"only 1 of {wanted} pods is ready, so the migration waits for another one, unless you add "
+            f"only 1 of {wanted} pods is ready, so its eviction waits for another one, unless you add "
             f"{workloads.DOWNTIME_FLAG}"
         )
     return "" if fate.action == "update" else "it is unavailable until its only ready pod is back"

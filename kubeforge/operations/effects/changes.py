@@ -14,6 +14,7 @@ from kubeforge.inventory import model as inventories
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.effects import assessment
 from kubeforge.operations.effects.model import Disruption, Ref, Replacement
+from kubeforge.operations.effects.nodes import lowered_limits
 from kubeforge.operations.migration import interface, pod_cidr, pod_cidr_checks, pod_cidr_ranges, schedule
 from kubeforge.operations.migration import network_plugin as plugin_migration
 from kubeforge.operations.migration.pod_restarts import list_names
@@ -72,7 +73,10 @@ def add_role_changes(disruption: Disruption, lines_by_machine: Mapping[str, Sequ
         if names := [
             name for name in names if name not in disruption.rebooted and name not in disruption.drained
         ]:
-            disruption.notes.append(f"{unit} restarts on {list_names(names)}, while containers keep running")
+            disruption.changes_nodes |= unit == "kubelet"
+            disruption.notes.append(
+                f"{unit} restarts on {list_names(names)}, which by itself stops no container"
+            )
 
 
 def add_os_updates(disruption: Disruption, inventory: inventories.Inventory) -> None:
@@ -120,7 +124,7 @@ def add_builtin_objects(disruption: Disruption, planned: Iterable[builtin_object
         namespace, _, name = path.rpartition("/")
         ref = Ref(kind, namespace, name)
         if kind == "Node":
-            disruption.relabels |= _changes_scheduling(change.patch)
+            disruption.changes_nodes |= _changes_scheduling(change.patch)
         elif change.action == "delete":
             disruption.deleted[ref] = f"the settings no longer include {change.addon or ref}"
         elif change.action == "update" and "template" in (change.patch.get("spec") or {}):
@@ -162,8 +166,9 @@ def add_pending_objects(
 
     async def look(api: rest.Client) -> tuple[bool, bool]:
         nodes = {meta.name_of(node): node for node in (await api.list(resources.NODES)).items}
-        disruption.relabels |= any(
+        disruption.changes_nodes |= any(
             _changes_scheduling(node_labeling.patch(inventory, machine, nodes[machine.name]))
+            or lowered_limits(machine, nodes[machine.name])
             for machine in inventory.cluster
             if machine.name in nodes and (disruption.limit is None or machine.name in disruption.limit)
         )
@@ -182,7 +187,9 @@ def add_pending_objects(
         if changes_addons:
             add_addons(disruption, addons.plan(configured_addons, state, kept))
     except (errors.VerifyError, errors.StateError) as error:
-        disruption.notes.append(f"the effect of changed objects is not known: {error.message}")
+        disruption.notes.append(
+            f"the effect of new labels, taints and objects was not checked: {error.message}"
+        )
 
 
 async def _has_unwanted_feature(api: rest.Client, inventory: inventories.Inventory) -> bool:

@@ -34,11 +34,14 @@ def enforce(
     if problems and not allows_downtime:
         remedy = taint_advice(effects.blockers) or "fix those workloads"
         raise WorkloadsAtRisk(problems, hint=f"{outcome}; {remedy}, or continue with: {command} {FLAG}")
-    unknown = [] if effects.is_known else [f"the workloads were not checked, because {effects.notes[0]}"]
     losses = [
         f"data is lost: {report.describe_loss(loss)}" for loss in effects.data if loss.type != "emptyDir"
     ]
-    for line in (*problems, *unknown, *report.bounded(losses)):
+    for line in (
+        *problems,
+        *report.bounded(losses),
+        *report.bounded([report.clip(note) for note in effects.notes]),
+    ):
         warn(f"warning: {line}")
 
 

@@ -45,8 +45,8 @@ class Disruption(msgspec.Struct, kw_only=True):
     """Workloads that get a new pod template."""
     reconfigured: set[Ref] = set()
     """Objects that an add-on changes. Their future pods may need other objects than the current ones."""
-    relabels: bool = False
-    """Whether existing Nodes get other labels or taints."""
+    changes_nodes: bool = False
+    """Whether existing Nodes may get other labels or taints, or lower limits."""
     limit: frozenset[str] | None = None
     """The only machines that get the inventory's labels and taints, or join."""
     capacities: dict[str, dict[str, str]] = {}
@@ -64,7 +64,7 @@ class Disruption(msgspec.Struct, kw_only=True):
             or self.replacements
             or self.deleted
             or self.updated
-            or self.relabels
+            or self.changes_nodes
         )
 
 

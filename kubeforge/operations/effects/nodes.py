@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from control_plane.api import meta, node_affinity, node_storage, tolerations
+from control_plane.api import meta, node_affinity, node_storage, quantity, tolerations
 from control_plane.api.meta import Object
+from kubeforge.config import kubelets
 from kubeforge.inventory import model as inventories
-from kubeforge.operations.effects import model
+from kubeforge.operations.effects import model, requirements
 from kubeforge.operations.migration import node_by_node
 from kubeforge.stages.builtin_objects import node_labeling
 
@@ -42,7 +43,9 @@ def after_change(
     resources = {name for node in nodes for name in (node.get("status") or {}).get("allocatable") or ()}
     for name, machine in machines.items():
         if name in result:
+            limits = lowered_limits(machine, result[name])
             result[name] = _updated(result[name], node_labeling.patch(inventory, machine, result[name]))
+            result[name]["status"]["allocatable"] |= limits
             continue
         allocatable = dict.fromkeys(resources, _UNLIMITED) | disruption.capacities.get(name, {})
         # Its zone is not known yet, so it stands in for each one that the cluster has.
@@ -57,6 +60,38 @@ def after_change(
             }
             result[meta.name_of(node)] = _updated(node, node_labeling.patch(inventory, machine, node))
     return result
+
+
+def lowered_limits(machine: inventories.Machine, node: Object) -> dict[str, str]:
+    """Return the allocatable resources that the machine's kubelet settings lower. Defaults are left out."""
+    status = node.get("status") or {}
+    capacity, allocatable = status.get("capacity") or {}, status.get("allocatable") or {}
+    limits = {
+        name: quantity.subtract(capacity[name], amount)
+        for name, amount in kubelets.total_reserved(machine.kubelet).items()
+        if name in capacity
+    }
+    limits |= {"pods": str(machine.kubelet.max_pods)} if machine.kubelet.max_pods else {}
+    return {
+        name: limit
+        for name, limit in limits.items()
+        if name in allocatable and quantity.compare(limit, allocatable[name]) < 0
+    }
+
+
+def rejected_pods(pods: Iterable[Object], old_node: Object, new_node: Object) -> Iterator[tuple[str, str]]:
+    """Yield the UIDs of the pods that a kubelet with lower limits stops, and the resource that they lack.
+
+    After its restart, it admits them again, the oldest first.
+    """
+    before, after = ((node.get("status") or {}).get("allocatable") or {} for node in (old_node, new_node))
+    free = {name: quantity.parse(limit) for name, limit in after.items() if limit != before.get(name)}
+    for pod in sorted(pods, key=lambda pod: pod["metadata"]["creationTimestamp"]) if free else ():
+        needs = {name: requirements.amount_used(pod["spec"], name) for name in free}
+        if lacking := [name for name in free if needs[name] > max(free[name], 0)]:
+            yield meta.uid_of(pod), lacking[0]
+        else:
+            free = {name: free[name] - needs[name] for name in free}
 
 
 def _platform_labels(node: Object) -> tuple[tuple[str, str], ...]:
@@ -78,7 +113,7 @@ def _updated(node: Object, patch: Object) -> Object:
             "unschedulable": node_by_node.is_cordoned_by_user(node),
             "taints": [taint for taint in taints if taint["key"] not in (*_REPAIRED_TAINTS, _CORDON["key"])],
         },
-        "status": {"allocatable": (node.get("status") or {}).get("allocatable") or {}},
+        "status": {"allocatable": dict((node.get("status") or {}).get("allocatable") or {})},
     }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import msgspec
@@ -14,8 +14,9 @@ from kubeforge.operations.effects.model import Ref
 from kubeforge.operations.effects.snapshot import Snapshot
 from kubeforge.operations.migration import node_by_node, workloads
 
-Action = Literal["evict", "migrate", "reboot", "update", "delete", "keep"]
-"""With `keep`, the pod keeps running, but the change takes away something that its replacement may need."""
+Action = Literal["drain", "expel", "migrate", "reboot", "update", "delete", "keep"]
+"""`expel` stops a pod without an eviction request. With `keep`, it keeps running, but the change takes away
+something that its replacement may need."""
 _SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _DEFAULT_SCHEDULER = "default-scheduler"
 
@@ -32,7 +33,7 @@ class Fate(msgspec.Struct, kw_only=True):
 
     @property
     def is_evicted(self) -> bool:
-        return self.action in ("evict", "migrate")
+        return self.action in ("drain", "expel", "migrate")
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -72,8 +73,23 @@ def _controller_refs(obj: Object) -> tuple[Ref, ...]:
 class Forecast:
     """Compares pods with a change. `future` has the Nodes as they will be."""
 
-    def __init__(self, cluster: Snapshot, future: Mapping[str, Object], disruption: model.Disruption) -> None:
+    def __init__(
+        self,
+        cluster: Snapshot,
+        running: Iterable[Object],
+        future: Mapping[str, Object],
+        disruption: model.Disruption,
+    ) -> None:
         self._cluster, self._future, self._disruption = cluster, future, disruption
+        by_node: dict[str, list[Object]] = {name: [] for name in future}
+        for pod in running:
+            by_node.get(pod["spec"]["nodeName"], []).append(pod)
+        self._lacking_resources = {
+            uid: resource
+            for name, pods in by_node.items()
+            if name not in disruption.removed and (node := cluster.get("Node", "", name))
+            for uid, resource in nodes.rejected_pods(pods, node, future[name])
+        }
 
     def fate_of(self, pod: Object, owner: Owner) -> Fate | None:
         """Return None if the change does not concern the pod."""
@@ -89,6 +105,8 @@ class Forecast:
                 or self._local_volume_obstacle(pod)
                 or self._lacking_object(fate, owner)
             )
+            if fate.action == "expel" and owner.workload.kind == "DaemonSet":
+                fate.obstacle = fate.obstacle or "its node has no capacity left for it"
             pinned_node = owner.live["spec"]["template"]["spec"].get("nodeName") if owner.live else None
             if pinned_node and pinned_node not in self._future:
                 fate.obstacle = (
@@ -109,20 +127,22 @@ class Forecast:
             if ref in change.deleted:
                 return "delete", change.deleted[ref]
         if name in change.removed:
-            return None if is_daemon else ("evict", change.removed[name])
+            return None if is_daemon else ("drain", change.removed[name])
         future_node = self._future[name]
         if taint := nodes.is_evicted_by_taint(pod, node, future_node):
-            return "delete" if is_daemon else "evict", f"{name} gets the taint {taint}"
+            return "delete" if is_daemon else "expel", f"{name} gets the taint {taint}"
         if is_daemon and [
             node_affinity.matches_required_affinity(pod["spec"], n) for n in (node, future_node)
         ] == [True, False]:
             return "delete", f"the labels of {name} change"
+        if resource := self._lacking_resources.get(meta.uid_of(pod)):
+            return "expel", f"the kubelet settings of {name} lower its allocatable {resource}"
         for replacement in change.replacements:
             if replacement.selects(pod, node) and not (change.resumes and owner.is_missing):
                 return "migrate", replacement.cause
         # A node that its administrator has cordoned is not drained.
         if name in change.drained and not is_daemon and not node_by_node.is_cordoned_by_user(node):
-            return "evict", change.drained[name]
+            return "drain", change.drained[name]
         if owner.ref in change.updated:
             return "update", change.updated[owner.ref]
         if name in change.rebooted:
@@ -134,7 +154,7 @@ class Forecast:
         change, name = self._disruption, meta.name_of(node)
         if ref := self._deleted_object(pod, owner):
             return "keep", change.deleted[ref]
-        if change.relabels and not owner.is_missing and owner.workload.kind != "DaemonSet":
+        if change.changes_nodes and not owner.is_missing and owner.workload.kind != "DaemonSet":
             volumes = list(requirements.bound_volumes(pod, self._cluster).values())
             if set(nodes.obstacles(pod, self._future[name], volumes)) - set(
                 nodes.obstacles(pod, node, volumes)

@@ -21,7 +21,7 @@ _LABEL_WIDTH = 12
 
 def lines(effects: model.Effects) -> list[str]:
     """Return the rows that `plan` prints below the title."""
-    result = [] if effects.is_known else _rows("not known", ["the workloads could not be checked"])
+    result = [] if effects.is_known else _rows("not known", ["the API did not respond"])
     for outcome, label in _LABELS.items():
         if outcome == "deleted":
             result += _rows("data lost", [describe_loss(loss) for loss in effects.data])
@@ -29,7 +29,7 @@ def lines(effects: model.Effects) -> list[str]:
         result += _rows(label, ["\n".join(_describe(effect)) for effect in matching])
     if not result:
         result.append("  no pod restarts, and no data is lost")
-    return result + _rows("note", [_clip(note) for note in effects.notes])
+    return result + _rows("note", [clip(note) for note in effects.notes])
 
 
 def _rows(label: str, texts: Sequence[str]) -> list[str]:
@@ -46,21 +46,21 @@ def bounded(texts: Sequence[str], advice: str = "") -> list[str]:
 def describe(effect: model.WorkloadEffect) -> str:
     """Return one line about a workload that cannot return."""
     verb = "would stay down" if effect.outcome == "down" else "could not restart later"
-    return _clip(f"{effect.workload}: {_count(effect)} {verb} ({effect.cause}): ") + _clip(effect.reason)
+    return clip(f"{effect.workload}: {_count(effect)} {verb} ({effect.cause}): ") + clip(effect.reason)
 
 
 def describe_loss(loss: model.DataLoss) -> str:
     volume = loss.volume if loss.type in ("local", "pvc") else f"{loss.type} {loss.volume}"
-    return _clip(f"{loss.owner}, {volume}: {loss.cause}")
+    return clip(f"{loss.owner}, {volume}: {loss.cause}")
 
 
 def _describe(effect: model.WorkloadEffect) -> Iterable[str]:
     is_harmless = effect.outcome in ("down", "at_risk") and not effect.blocks
-    yield _clip(
+    yield clip(
         f"{effect.workload}, {_count(effect)}{', not ready now' if is_harmless else ''}: {effect.cause}"
     )
     if effect.reason:
-        yield _clip(effect.reason)
+        yield clip(effect.reason)
 
 
 def _count(effect: model.WorkloadEffect) -> str:
@@ -69,7 +69,7 @@ def _count(effect: model.WorkloadEffect) -> str:
     return f"{share} pod{'' if effect.total == 1 else 's'}"
 
 
-def _clip(text: str) -> str:
+def clip(text: str) -> str:
     return terminal.escape_line(text if len(text) <= MOST_CHARACTERS else f"{text[:MOST_CHARACTERS]}...")
 
 
@@ -88,19 +88,19 @@ def document(effects: model.Effects) -> dict[str, Any]:
                 "total_pods": effect.total,
                 "pods": effect.pods[:_MOST_NAMES],
                 "nodes": effect.nodes[:_MOST_NAMES],
-                "cause": _clip(effect.cause),
-                "reason": _clip(effect.reason),
+                "cause": clip(effect.cause),
+                "reason": clip(effect.reason),
             }
             for effect in effects.workloads[:MOST_ENTRIES]
         ],
         "data_lost": [
-            _ref(loss.owner) | {"type": loss.type, "volume": _clip(loss.volume), "cause": _clip(loss.cause)}
+            _ref(loss.owner) | {"type": loss.type, "volume": clip(loss.volume), "cause": clip(loss.cause)}
             for loss in effects.data[:MOST_ENTRIES]
         ],
-        "notes": [_clip(note) for note in effects.notes[:MOST_ENTRIES]],
+        "notes": [clip(note) for note in effects.notes[:MOST_ENTRIES]],
         "omitted": sum(max(0, len(items) - MOST_ENTRIES) for items in lists),
     }
 
 
 def _ref(ref: model.Ref) -> dict[str, Any]:
-    return {"kind": _clip(ref.kind), "namespace": ref.namespace, "name": _clip(ref.name)}
+    return {"kind": clip(ref.kind), "namespace": ref.namespace, "name": clip(ref.name)}

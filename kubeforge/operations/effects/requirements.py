@@ -1,10 +1,11 @@
-"""Finds the objects without which a pod cannot start. No I/O."""
+"""Finds the objects and resources without which a pod cannot start. No I/O."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from fractions import Fraction
 
-from control_plane.api import meta, pod_references
+from control_plane.api import meta, pod_references, quantity
 from control_plane.api.meta import Object
 from kubeforge.operations.effects.model import Ref
 from kubeforge.operations.effects.snapshot import Snapshot
@@ -71,3 +72,21 @@ def _sources(spec: Object) -> Iterator[tuple[str, Object | None]]:
         for kind, whole, key in _ENVIRONMENT:
             yield from ((kind, source.get(whole)) for source in container.get("envFrom") or ())
             yield from ((kind, (item.get("valueFrom") or {}).get(key)) for item in container.get("env") or ())
+
+
+def amount_used(spec: Object, resource: str) -> Fraction:
+    """Return how much a pod counts toward a resource, which is named as in a ResourceQuota."""
+    if resource in ("pods", "count/pods"):
+        return Fraction(1)
+    field = "limits" if resource.startswith("limits.") else "requests"
+    name = resource.removeprefix(f"{field}.")
+
+    def amount(holder: Object) -> Fraction:
+        return quantity.parse(((holder.get("resources") or {}).get(field) or {}).get(name, 0))
+
+    sidecars = peak = Fraction(0)
+    for container in spec.get("initContainers") or ():
+        peak = max(peak, sidecars + amount(container))
+        sidecars += amount(container) if container.get("restartPolicy") == "Always" else 0
+    total = amount(spec) or max(peak, sidecars + sum(map(amount, spec["containers"])))
+    return total + quantity.parse((spec.get("overhead") or {}).get(name, 0)) if total else total

@@ -99,9 +99,6 @@ def problems(
 ) -> Iterator[str]:
     """Yield why the cluster cannot change from `old` to this inventory, whose add-ons are `listed`."""
     yield from node_by_node.problems(cluster.nodes)
-    yield from pod_restarts.unmanaged_pod_problems(
-        pod for pod in cluster.pods if addresses.uses_pod_network(pod) and not pod_restarts.is_static(pod)
-    )
     yield from _budget_problems(cluster)
     node_names = set(map(meta.name_of, cluster.nodes))
     if unlisted := node_names - {machine.name for machine in inventory.cluster}:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.api.resources import API_SERVICES, NETWORK_POLICIES, NODES, PODS, SERVICES
+from control_plane.api.resources import API_SERVICES, NETWORK_POLICIES, NODES, SERVICES
 from control_plane.client import rest
 from kubeforge.config import families, network_plugins
 from kubeforge.inventory import clouds, model, upstream
@@ -55,7 +55,7 @@ async def cluster_problems(
     api: rest.Client, change: interface.Change, inventory: model.Inventory
 ) -> list[str]:
     settings = inventory.settings
-    old, new = ranges.Target.of(change.old, settings), ranges.Target.of(change.new, settings)
+    new = ranges.Target.of(change.new, settings)
     nodes = (await api.list(NODES)).items
     found = await calico.problems(api, *calico_cidrs(change)) if settings.network.plugin == "calico" else []
     if unknown := set(map(meta.name_of, nodes)) - {machine.name for machine in inventory.cluster}:
@@ -78,19 +78,7 @@ async def cluster_problems(
         ]
     if due and upstream.uses_upstream(inventory, "kube-apiserver"):
         found += _recreation_problems(due, (await api.list(API_SERVICES)).items)
-    due_names = set(map(meta.name_of, due))
-    outdated = [
-        pod
-        for pod in (await api.list(PODS)).items
-        if is_in_old_cidr_only(pod, old, new)
-        or (new.resizes and ranges.pod_addresses(pod) and pod["spec"].get("nodeName") in due_names)
-    ]
-    return [
-        *found,
-        *node_by_node.problems(nodes),
-        *new.capacity_problems(nodes),
-        *pod_restarts.unmanaged_pod_problems(outdated),
-    ]
+    return [*found, *node_by_node.problems(nodes), *new.capacity_problems(nodes)]
 
 
 def _recreation_problems(due: Sequence[Object], api_services: Sequence[Object]) -> Iterator[str]:

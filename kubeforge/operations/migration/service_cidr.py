@@ -138,8 +138,7 @@ class ServiceCidr(interface.Kind):
                 f"dns.address {name_server} is in the old service_cidr, so pods would have no DNS; "
                 f"set it to an address in {new.first}"
             )
-        services, pods = _call(state, _list_services_and_pods)
-        yield from pod_restarts.unmanaged_pod_problems(pods)
+        services = _call(state, lambda api: api.list(SERVICES)).items
         moving = [service for service in services if target.must_move(service)]
         needs_detour = _needs_detour(inventory)
         obstacles = _call(state, lambda api: checks.detour_problems(api, moving)) if needs_detour else []

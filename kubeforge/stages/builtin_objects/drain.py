@@ -16,7 +16,7 @@ from control_plane.api import meta, node_addresses, validation_names
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
-from kubeforge import api_session, errors
+from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import hybrid, members, model
 from kubeforge.stages.builtin_objects import eviction
 from kubeforge.state import local as states
@@ -45,7 +45,7 @@ def drain_nodes(
     """
     if not names or not state.super_admin_kubeconfig.exists():
         return
-    drainer = Drainer(progress, control_plane=control_plane)
+    drainer = Drainer(progress, control_plane=control_plane, allows_downtime=inventory.allows_downtime)
     api_session.run(
         state,
         lambda api: drainer.drain(api, names, timeout),
@@ -73,9 +73,15 @@ def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
 
 
 class Drainer:
-    """Drains a set of nodes. `blocked_pods` records why pods remain, by node and pod."""
+    """Drains a set of nodes. `blocked_pods` records why pods remain, by node and pod.
 
-    def __init__(self, progress: Progress, *, control_plane: bool = False) -> None:
+    If it `allows_downtime`, it protects a workload's last ready pod only for half of its timeout.
+    """
+
+    def __init__(
+        self, progress: Progress, *, control_plane: bool = False, allows_downtime: bool = False
+    ) -> None:
+        self._allows_downtime = allows_downtime
         self._report_progress = progress
         self._is_control_plane = control_plane
         self.blocked_pods: dict[str, dict[str, str]] = {}
@@ -103,8 +109,10 @@ class Drainer:
         # One loop serves all nodes, because a workload's last two pods can be on different ones.
         evictor = eviction.Evictor(api, is_stranded=eviction.is_unschedulable)
         wait, pending_names = api_session.wait_for(api, timeout, POLL), list(map(meta.name_of, nodes))
+        halfway = waiting.now() + timeout / 2
         while pending_names := [name for name in pending_names if await self._evict_pods(api, evictor, name)]:
             await wait.sleep("draining", error=self._timeout_error(pending_names, timeout))
+            evictor.allows_downtime = self._allows_downtime and waiting.now() >= halfway
 
     async def _evict_pods(self, api: rest.Client, evictor: eviction.Evictor, node: str) -> bool:
         """Evict the pods of a node that may go now, and return whether it still has any."""
@@ -141,8 +149,9 @@ class Drainer:
         ]
         return errors.VerifyError(
             "\n".join(lines),
-            hint="repair those workloads, or delete those pods to accept an outage, and run the command "
-            "again. The nodes stay cordoned; undo that with: kubectl uncordon",
+            hint="repair those workloads, and run the command again. To accept an outage, add "
+            "--allow-downtime for a last ready pod, or delete the pods that a PodDisruptionBudget protects. "
+            "The nodes stay cordoned; undo that with: kubectl uncordon",
         )
 
 

@@ -106,7 +106,7 @@ class Evictor:
     """Evicts pods. `is_stranded` selects replacements that cannot start until their node is back."""
 
     def __init__(self, api: rest.Client, is_stranded: Selector, *, allows_downtime: bool = False) -> None:
-        self._api, self._is_stranded, self._allows_downtime = api, is_stranded, allows_downtime
+        self._api, self._is_stranded, self.allows_downtime = api, is_stranded, allows_downtime
         self.evicted_uids: set[str] = set()
 
     def count_available(self, pods: Sequence[Object]) -> int:
@@ -119,7 +119,7 @@ class Evictor:
 
     async def must_keep(self, pod: Object, replicas: Sequence[Object]) -> bool:
         """Return whether this is the last ready pod of a workload that wants several `replicas`."""
-        if self._allows_downtime or not is_ready(pod) or self.count_available(replicas) > 1:
+        if self.allows_downtime or not is_ready(pod) or self.count_available(replicas) > 1:
             return False
         desired = await desired_pods(self._api, workload_of(pod))
         return (sum(not meta.is_deleting(other) for other in replicas) if desired is None else desired) > 1

@@ -338,18 +338,15 @@ def test_removed_range_that_is_still_in_use_is_pruned_once(site: Site) -> None:
 
 
 def test_what_would_be_lost_blocks_the_change(site: Site, tmp_path) -> None:
-    site.kubectl("run", "bare", "--image=web")
-    site.kubectl.wait("pod/bare", "condition=Ready")
     site.kubectl.apply(service("taken", clusterIP="172.20.0.10"))
     site.kubectl.apply(service("outside", type="LoadBalancer", loadBalancerClass="example.com/other"))
     status = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.8"}]}}}
     site.kubectl("patch", "service/outside", "--subresource=status", "--type=merge", "-p", json.dumps(status))
     site.kubectl("create", "quota", "full", "--hard=services=4")
     site.kubectl.wait("quota/full", "jsonpath={.status.used.services}=4")
-    bare, taken = KIND.problems(CHANGE, site.inventory, site.state, {})
-    assert "default/bare" in bare
+    (taken,) = KIND.problems(CHANGE, site.inventory, site.state, {})
     on_upstream = load_inventory(tmp_path, service_cidr=NEW, upstream=UPSTREAM)
-    _, outside, quota, _ = KIND.problems(CHANGE, on_upstream, site.state, {})
+    outside, quota, _ = KIND.problems(CHANGE, on_upstream, site.state, {})
     assert "these Services: default/outside, default/web;" in outside
     assert "default/full" in quota and "raise services to 7" in quota
     assert "default/taken has 172.20.0.10, which kube-system/kube-dns needs" in taken

@@ -11,6 +11,7 @@ import pytest
 
 from control_plane.api import meta, node_storage, resources
 from kubeforge import api_session, errors, progress
+from kubeforge.config import kubelets
 from kubeforge.dev import launch
 from kubeforge.inventory import model as inventories
 from kubeforge.operations.effects import assessment, changes, guard, report, snapshot, stranded_pods
@@ -179,16 +180,16 @@ def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(sit
     grown = site.inventory(machine(FIRST), machine(SECOND, "workers"))
     disruption = Disruption()
     changes.add_pending_objects(disruption, grown, site.state, ())
-    assert disruption.relabels and not disruption.notes
-    effects = site.effects(grown, relabels=True)
+    assert disruption.changes_nodes and not disruption.notes
+    effects = site.effects(grown, changes_nodes=True)
     assert outcomes(effects) == {"db": "at_risk"}
     with pytest.raises(guard.WorkloadsAtRisk, match="control-plane:NoSchedule") as refusal:
         guard.enforce(effects, print, allows_downtime=False, command="kubeforge up")
     assert f"set `kubeforge_node_taints: []` for {FIRST}" in refusal.value.hint
     untainted = site.inventory(machine(FIRST, taints=()), machine(SECOND, "workers"))
-    assert not site.effects(untainted, relabels=True).workloads
+    assert not site.effects(untainted, changes_nodes=True).workloads
     evicting = site.inventory(machine(FIRST, taints=({"key": "a", "effect": "NoExecute"},)), machine(SECOND))
-    assert outcomes(site.effects(evicting, relabels=True)) == {"db": "down", "web": "restarts"}
+    assert outcomes(site.effects(evicting, changes_nodes=True)) == {"db": "down", "web": "restarts"}
 
     def apply(inventory: inventories.Inventory) -> None:
         node = site.items(resources.NODES)[0]
@@ -286,6 +287,17 @@ def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None
         "configured": "its ConfigMap settings does not exist",
         "secret": "its Secret key does not exist",
     }
+
+
+def test_lower_kubelet_limits_stop_the_pods_that_no_longer_fit(site: Site) -> None:
+    site.deploy("pinned", 3, cpu="1", nodeSelector={HOSTNAME: SECOND})
+    site.wait_for_ready(3)
+    cpus = int(site.items(resources.NODES)[1]["status"]["capacity"]["cpu"])
+    for settings, count in (({"max_pods": 2}, 1), ({"system_reserved": {"cpu": str(cpus - 1)}}, 2)):
+        inventory = site.inventory(machine(SECOND, kubelet=kubelets.KubeletSettings(**settings)))
+        (effect,) = site.effects(inventory, changes_nodes=True).blockers
+        assert (effect.outcome, len(effect.pods)) == ("down", count)
+        assert "lower its allocatable" in effect.cause
 
 
 def test_removed_features_put_their_users_at_risk(site: Site) -> None:

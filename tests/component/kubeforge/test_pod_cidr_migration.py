@@ -391,7 +391,6 @@ def test_obstacles_and_risks_are_named_and_growing_touches_nothing(
         policy = {"metadata": {"name": name}, "spec": spec}
         site.call(lambda api, policy=policy: api.create(NETWORK_POLICIES, policy, "default"))
     assert "pods: default/except-old, default/old;" in "".join(KIND.risks(MOVE, site.inventory, site.state))
-    assert "no controller would recreate them: default/bare" in site.problems(MOVE)
     assert "finalizers" not in site.problems(MOVE)
     site.use_settings("upstream: {version: 1.36.2, components: [kube-apiserver]}")
     down = {"group": "example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}

@@ -18,7 +18,7 @@ from tests.support import builders
 from tests.support.virtual_time import VirtualClock
 from tests.unit.control_plane.controller_manager.world import World
 
-INVENTORY = SimpleNamespace(api_url="https://api.example")
+INVENTORY = SimpleNamespace(allows_downtime=False, api_url="https://api.example")
 
 
 class Server(World):
@@ -180,6 +180,13 @@ def test_drain_keeps_the_last_ready_pod_of_a_workload_without_a_pdb(server, stat
     ):
         drain.drain_nodes(INVENTORY, state, ["w1", "w2"], server.report, timeout=5)
     assert server.evicted == ["a"]
+
+
+def test_drain_evicts_the_last_ready_pod_in_the_end_if_downtime_is_allowed(server, state):
+    add_replicas(server, {"a": "w1", "b": "w1"})
+    inventory = SimpleNamespace(allows_downtime=True)
+    drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=20)
+    assert server.evicted == ["a", "b"]
 
 
 @pytest.mark.parametrize(
