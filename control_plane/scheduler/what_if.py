@@ -59,7 +59,7 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
         # The replacement gets new ephemeral volumes.
         spec["volumes"] = [volume for volume in spec.get("volumes") or () if "ephemeral" not in volume]
         try:
-            pods[uid] = (pod_info.parse({**pod, "spec": spec}), node_name)
+            pods[uid] = (pod_info.parse(pod | {"spec": spec}), node_name)
             table.add_pod(*pods[uid])
         except (AttributeError, LookupError, TypeError, ValueError, OverflowError):
             reasons[uid] = MALFORMED

@@ -88,7 +88,7 @@ def rejected_pods(pods: Iterable[Object], old_node: Object, new_node: Object) ->
     free = {name: quantity.parse(limit) for name, limit in after.items() if limit != before.get(name)}
     for pod in sorted(pods, key=lambda pod: pod["metadata"]["creationTimestamp"]) if free else ():
         needs = {name: requirements.amount_used(pod["spec"], name) for name in free}
-        if lacking := [name for name in free if needs[name] > max(free[name], 0)]:
+        if lacking := [name for name in free if needs[name] and needs[name] > free[name]]:
             yield meta.uid_of(pod), lacking[0]
         else:
             free = {name: free[name] - needs[name] for name in free}
@@ -167,7 +167,8 @@ def local_node_of(volume: Object) -> str:
     if name := meta.labels_of(volume).get(node_storage.NODE_LABEL):
         return name
     terms = ((volume["spec"].get("nodeAffinity") or {}).get("required") or {}).get("nodeSelectorTerms") or ()
-    for expression in terms[0].get("matchExpressions") or () if len(terms) == 1 else ():
+    expressions = [item for term in terms for item in term.get("matchExpressions") or ()]
+    for expression in expressions if len(terms) == 1 else ():
         if (expression["key"], expression["operator"]) == (_HOSTNAME, "In") and len(
             expression["values"]
         ) == 1:
