@@ -87,6 +87,8 @@ class Client(rest.Client):
         """The time that failed requests and the pauses after them have taken."""
         self.uncertain_write: tuple[Exception, str] | None = None
         """The error and request of the last write that may or may not have been applied."""
+        self.final_error: Exception | None = None
+        """The error of the last request that used up the patience."""
         self._has_responded = False
 
     async def send(self, method: str, path: str, **options: Any) -> bytes:
@@ -111,8 +113,9 @@ class Client(rest.Client):
                         raise
                     may_be_applied = True
                 retries.timeout_seconds = self._retry_seconds(path, error)
-                if not retries.timeout_seconds or retries.is_expired:
+                if not retries.timeout_seconds:
                     raise
+                self.final_error = error if retries.timeout_seconds == RETRY_SECONDS[self.patience] else None
                 await retries.sleep(failure_reason(error), error=error)
                 self.outage_seconds += waiting.now() - started_at
             else:
@@ -186,8 +189,8 @@ def run(
 ) -> _Result:
     """Run `work` with a client, for at most `timeout` seconds. `doing` starts the message of an error.
 
-    Work is `repeatable` if it reads what is left to do before it writes. It then starts again after a write
-    whose outcome is unknown.
+    Work is `repeatable` if it reads what is left to do before it writes. It then starts again after any
+    temporary failure, such as a write whose outcome is unknown.
 
     Raises: ApiError, errors.StateError.
     """
@@ -202,7 +205,7 @@ def run(
                 try:
                     return await work(api)
                 except FAILURES as error:
-                    if not repeatable or not _uncertain_request(api, error):
+                    if not repeatable or not is_temporary(error) or error is api.final_error:
                         raise
                     restarts = restarts or waiting.ProgressTimeout(RETRY_SECONDS[patience])
                     await restarts.sleep(failure_reason(error), error=error)

@@ -100,6 +100,16 @@ def test_repeatable_work_starts_again_after_an_unknown_outcome(failing):
     assert len(sent) == 2
 
 
+def test_repeatable_work_waits_for_an_aggregated_api_but_not_twice_for_an_outage(failing):
+    options = {"patience": Patience.LONG, "repeatable": True}
+    failing(*[BUSY] * 20)
+    api_session.run(SERVER, lambda api: api.raw("GET", "/apis/example.com/v1"), **options)
+    failing(*[BUSY] * 1000)
+    with pytest.raises(api_session.ApiError):
+        api_session.run(SERVER, SAFE["list"], **options)
+    assert waiting.now() < 180
+
+
 def test_deletion_whose_response_was_lost_succeeds(failing):
     failing(BUSY, StatusError(404, "NotFound", "gone"))
     assert api_session.run(SERVER, SAFE["delete-by-uid"])["status"] == "Success"
