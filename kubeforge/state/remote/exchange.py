@@ -110,9 +110,8 @@ def pull_state_if_newer(
     """
     newest_copy = find_newest_revision(connections, identity.read(state), name)
     local_digest, essential_digest = _state_digests(state) if has_local_ca(state) else ("", "")
-    comparison = revisions.compare_revisions(
-        local_digest, revisions.read(state), newest_copy.revision, essential_digest
-    )
+    last_sync = revisions.read_last_sync(state, newest_copy.revision)
+    comparison = revisions.compare_revisions(local_digest, last_sync, newest_copy.revision, essential_digest)
     if comparison == "apart" and not force:
         raise _diverged_error(state, newest_copy)
     if newest_copy.revision is None or newest_copy.source is None or (comparison != "fetch" and not force):
@@ -173,7 +172,7 @@ def publish_state(
     if not targets:
         return None
     passphrase = encryption.read_passphrase()
-    last_sync = revisions.read(state)
+    last_sync = revisions.read_last_sync(state, newest_copy.revision)
     local_digest, essential_digest = _state_digests(state)
     comparison = revisions.compare_revisions(local_digest, last_sync, newest_copy.revision, essential_digest)
     if comparison in ("apart", "fetch") and not force:
@@ -208,13 +207,17 @@ def publish_state(
         save_replaced_state(
             state, machines.read(newest_copy.source.client, newest_copy.source.machine, newest_copy.revision)
         )
+    new_sync = revisions.LastSync(revision, local_digest, essential_digest)
     if outdated_targets:
+        # Otherwise, the next run would take an interrupted upload for another administrator's change.
+        if last_sync or not newest_copy.revision:
+            revisions.write(state, msgspec.structs.replace(last_sync or new_sync, sent=new_sync))
         data = archive.pack_archive(content, passphrase)
         fan_out.run(
             lambda connection: machines.write(connection.client, connection.machine, revision, data),
             outdated_targets,
         )
-    revisions.write(state, revisions.LastSync(revision, local_digest, essential_digest))
+    revisions.write(state, new_sync)
     return revision
 
 

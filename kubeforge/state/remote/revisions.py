@@ -13,15 +13,17 @@ SyncStatus = Literal["same", "fetch", "newer", "apart"]
 """`fetch`: the remote state is newer. `newer`: the local one is. `apart`: they have diverged."""
 
 
-class LastSync(msgspec.Struct, frozen=True):
+class LastSync(msgspec.Struct, frozen=True, omit_defaults=True):
     """The remote revision last synced, with the local files' digest at that time.
 
-    `digest` is empty during a fetch. `lasting` is the digest of the irreplaceable files.
+    `digest` is empty during a fetch. `lasting` is the digest of the irreplaceable files. `sent` is an
+    upload that may or may not have arrived.
     """
 
     revision: archive.Revision
     digest: str
     lasting: str = ""
+    sent: LastSync | None = None
 
 
 def read(state: states.ClusterState) -> LastSync | None:
@@ -29,6 +31,14 @@ def read(state: states.ClusterState) -> LastSync | None:
         return msgspec.json.decode(state.revision_file.read_bytes(), type=LastSync)
     except (FileNotFoundError, msgspec.DecodeError):
         return None  # the contents are compared instead
+
+
+def read_last_sync(state: states.ClusterState, cluster: archive.Revision | None) -> LastSync | None:
+    """Return the last sync. That is an interrupted upload, if the cluster has its revision."""
+    last_sync = read(state)
+    return (
+        last_sync.sent if last_sync and last_sync.sent and last_sync.sent.revision == cluster else last_sync
+    )
 
 
 def write(state: states.ClusterState, last_sync: LastSync) -> None:
