@@ -228,9 +228,16 @@ class ClusterState:
                 ) from error
             os.ftruncate(handle, 0)
             os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
+            self._remove_partial_keys()
             yield
         finally:
             os.close(handle)
+
+    def _remove_partial_keys(self) -> None:
+        """Delete the temporary files of a killed run, whose keys would outlast a rotation."""
+        for path in (*self.root.glob(".*"), *self.pki_dir.rglob(".*"), *self.machines_dir.rglob(".*")):
+            if atomic_write.is_temporary_file(path.name):
+                path.unlink(missing_ok=True)
 
     def remove(self) -> None:
         """Delete the directory, and `.kubeforge` if this was its last cluster.

@@ -16,6 +16,7 @@ from pathlib import PurePosixPath
 
 import msgspec
 
+from control_plane.lib.files import atomic_write
 from kubeforge import errors
 from kubeforge.state import encryption
 from kubeforge.state import local as states
@@ -83,6 +84,7 @@ def should_archive(name: str, *, sealed: bool) -> bool:
         or ".." in path.parts
         or str(path) != name
         or _matches_any_pattern(path, _TEMPORARY_PATTERNS)
+        or atomic_write.is_temporary_file(path.name)
     ):
         return False
     return _matches_any_pattern(path, _SHARED_PATTERNS + (_ENCRYPTED_ONLY_PATTERNS if sealed else ()))

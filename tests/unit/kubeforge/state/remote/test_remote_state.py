@@ -132,3 +132,30 @@ def test_ssh_error_without_message_is_reported_by_type(
         pytest.raises(ssh.Unreachable, match="the connection broke: EOFError"),
     ):
         machines.as_root(client, machine, "true")
+
+
+@pytest.mark.parametrize(
+    ("here", "cluster", "verdict"),
+    [
+        pytest.param("y", _TWO, "same", id="it-arrived"),
+        pytest.param("z", _TWO, "newer", id="it-arrived-and-the-state-changed-again"),
+        pytest.param("y", _ONE, "newer", id="it-did-not-arrive"),
+        pytest.param("y", _OTHER, "apart", id="somebody-else-changed-it"),
+    ],
+)
+def test_interrupted_upload_is_not_taken_for_another_administrators_change(
+    state: states.ClusterState, here: str, cluster: archive.Revision, verdict: str
+) -> None:
+    revisions.write(state, revisions.LastSync(_ONE, "x", sent=revisions.LastSync(_TWO, "y")))
+    assert revisions.compare_revisions(here, revisions.read_last_sync(state, cluster), cluster) == verdict
+
+
+def test_temporary_key_of_a_killed_run_is_not_shared_and_the_next_run_deletes_it(
+    state: states.ClusterState,
+) -> None:
+    expected, leftover = archive.read_files(state, sealed=True), state.pki_dir / "etcd/.ca.key.28ovzh0v.tmp"
+    leftover.write_text("key")
+    assert archive.read_files(state, sealed=True) == expected
+    with state.lock():
+        assert not leftover.exists()
+    assert archive.read_files(state, sealed=True) == expected
