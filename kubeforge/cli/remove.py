@@ -53,7 +53,11 @@ def remove(
         connected_inventory = msgspec.structs.replace(
             provisioning.with_connections(cluster_inventory, state), allows_downtime=allow_downtime
         )
-        to_remove = stage.find_members(connected_inventory, state, names)
+        # An interrupted run may have left nothing to do but to publish the state.
+        removed_names = stage.already_removed(connected_inventory, state, names)
+        to_remove = stage.find_members(
+            connected_inventory, state, [name for name in names if name not in removed_names]
+        )
         cloud_names = [member.name for member in to_remove if not member.own]
         if cloud_names and clouds.is_cloud_provider(cluster_inventory.settings):
             raise errors.ConfigError(
@@ -86,7 +90,10 @@ def remove(
             view.close()
     for warning in warnings:
         common.console.print(f"warning: {warning}", markup=False, soft_wrap=True)
-    common.console.print(f"Removed from the cluster: {', '.join(names)}.")
+    if removed_names:
+        common.console.print(f"Already removed: {', '.join(removed_names)}.")
+    if to_remove:
+        common.console.print(f"Removed from the cluster: {', '.join(member.name for member in to_remove)}.")
     if still_listed := [name for name in names if cluster_inventory.find_machine(name)]:
         common.console.print(
             f"Remove {', '.join(still_listed)} from the inventory too. Otherwise the next `kubeforge up` "

@@ -20,11 +20,26 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.state import identity
+from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
 
 RESET = "playbooks/reset.yml"
 Progress = Callable[[str, str], None]
+
+
+def already_removed(
+    inventory: model.Inventory, state: states.ClusterState, names: Sequence[str]
+) -> list[str]:
+    """Return those of `names` whose removal is recorded, and of which nothing is left."""
+    recorded, current_members = revocations.read(state), members.read(state)
+    removed_names = [
+        name
+        for name in names
+        if name in recorded and recorded[name].is_removed
+        if name not in current_members and not inventory.find_machine(name)
+    ]
+    nodes = drain.list_node_members(state) if removed_names else {}
+    return [name for name in removed_names if name not in nodes]
 
 
 def find_members(
