@@ -11,10 +11,11 @@ from control_plane.client import rest
 from kubeforge import api_session, waiting
 from kubeforge.config import schema
 from kubeforge.stages.bundle import images
+from kubeforge.stages.verify import machine_paths
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
-NAMESPACE = "kube-system"
+NAMESPACE = machine_paths.CANARY_NAMESPACE
 DEADLINE = 30.0
 """Seconds that the pod may take on an ordinary machine."""
 POLL = 0.25
@@ -34,7 +35,7 @@ def canary_pod(settings: schema.ClusterSettings, node: str, seconds: float) -> O
         "terminationMessagePolicy": "FallbackToLogsOnError",
     }
     return {
-        "metadata": {"generateName": "kubeforge-canary-"},
+        "metadata": {"generateName": "kubeforge-canary-", "labels": {machine_paths.ROLLOUT_LABEL: "true"}},
         "spec": {
             "nodeName": node,
             "restartPolicy": "Never",

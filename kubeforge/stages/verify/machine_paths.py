@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
-from control_plane.api.resources import NAMESPACES, SERVICES
+from control_plane.api.resources import NAMESPACES, PODS, SERVICES
 from control_plane.client import rest
 from kubeforge import errors, waiting
 from kubeforge.inventory import model
@@ -22,7 +22,8 @@ from kubeforge.state import local as states
 TARGET_LABEL = "kubeforge.io/target"
 """Marks the pod behind the Service."""
 ROLLOUT_LABEL = "kubeforge.io/rollout-check"
-"""Marks the namespaces of a rollout's checks."""
+"""Marks the namespaces of a rollout's checks, and its canary pods."""
+CANARY_NAMESPACE = "kube-system"
 DEADLINE = 60.0
 """Seconds that the paths may take to work after pods have reached each other."""
 _ATTEMPT_SECONDS = 5.0
@@ -53,6 +54,12 @@ async def delete_rollout_namespaces(api: rest.Client) -> None:
     for namespace in (await api.list(NAMESPACES, label_selector=ROLLOUT_LABEL)).items:
         if not namespace["metadata"].get("deletionTimestamp"):
             await api.delete(NAMESPACES, namespace["metadata"]["name"])
+    for pod in (await api.list(PODS, CANARY_NAMESPACE, label_selector=ROLLOUT_LABEL)).items:
+        try:
+            await api.delete(PODS, pod["metadata"]["name"], CANARY_NAMESPACE)
+        except api_errors.StatusError as error:
+            if not api_errors.is_not_found(error):
+                raise
 
 
 async def check(
