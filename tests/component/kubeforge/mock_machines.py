@@ -98,6 +98,22 @@ class _Command(threading.Thread):
         pass
 
 
+def replace_ssh_client(monkeypatch, machines):
+    """Lets `machines.serve` handle the sessions of `kubeforge` itself."""
+
+    class Client(process_client.ProcessClient):
+        def __init__(self, stack, machine, known_hosts):
+            super().__init__()
+            self._address = machine.address
+
+        def _start(self, command, *, terminal):
+            return process_client.ProcessChannel(
+                lambda files: _Command(machines, self._address, command, files)
+            )
+
+    monkeypatch.setattr(ssh, "_open_ssh_client", Client)
+
+
 class MockMachines:
     """`variables` are for the inventory. `serve` handles a `Session`, and may return an exit code."""
 
@@ -116,19 +132,7 @@ class MockMachines:
         self._listener.bind(f"{executable}.socket")
         self._listener.listen(64)
         threading.Thread(target=self._accept, daemon=True).start()
-        machines = self
-
-        class Client(process_client.ProcessClient):
-            def __init__(self, stack, machine, known_hosts):
-                super().__init__()
-                self._address = machine.address
-
-            def _start(self, command, *, terminal):
-                return process_client.ProcessChannel(
-                    lambda files: _Command(machines, self._address, command, files)
-                )
-
-        monkeypatch.setattr(ssh, "_open_ssh_client", Client)
+        replace_ssh_client(monkeypatch, self)
 
     def _accept(self):
         with contextlib.suppress(OSError):

@@ -1,0 +1,90 @@
+"""Describes a cluster without what differs between uninterrupted runs: keys, times and generated names."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
+
+from control_plane.api import meta
+from kubeforge.state import local as states
+from kubeforge.state.remote import archive
+from tests.interruptions import invariants, machines
+
+_KEY = re.compile(r"-----BEGIN [^-]+-----[^-]+-----END [^-]+-----|LS0tLS1CRUdJT[\w+/=]+|(?<=secret: )\S+")
+_VARYING = re.compile(r"\b1[789]\d{8}\b|\d{4}-\d\d-\d\dT[\d:.]+Z|(?<=name: )key-?\w+")
+_IGNORED_FILES = re.compile(r"^(run|tmp|etc/kubeforge/state|var/lib/kube-apiserver)/")
+
+
+def keys_in(directory: Path) -> frozenset[str]:
+    """Return the keys and certificates on the machines."""
+    return frozenset(
+        key
+        for machine in machines.all_machines(directory).values()
+        for _, text in _files(machine)
+        for key in _KEY.findall(text)
+    )
+
+
+def describe(
+    directory: Path, state: states.ClusterState, objects: list[meta.Object], old_keys: Collection[str]
+) -> dict[str, str]:
+    """Return a text for each file, service and object. Keys appear only as old or new."""
+
+    def mask(text: str) -> str:
+        return _VARYING.sub("*", _KEY.sub(lambda match: "<old>" if match[0] in old_keys else "<new>", text))
+
+    result, stand_ins = dict(_objects(objects, mask)), machines.all_machines(directory)
+    for name, machine in stand_ins.items():
+        result |= {f"{name} /{path}": mask(text) for path, text in _files(machine)}
+        for unit, process in machine.running().items():
+            files = machine.inputs(unit)
+            stale = [path for path in files if files[path] != process["files"].get(path)]
+            result[f"{name} runs {unit}"] = f"with earlier versions of {stale}"
+    shared = archive.read_files(state, sealed=False)
+    (copy,) = stand_ins["cp1"].path("etc/kubeforge/state").glob("*.gz")
+    published = archive.unpack_archive(copy.read_bytes(), "")
+    result |= {f"state {path}": mask(content.decode()) for path, content in shared.items()}
+    result["unpublished state"] = str(sorted({path for path, _ in shared.items() ^ published.items()}))
+    return result
+
+
+def _files(machine: machines.Machine) -> Iterator[tuple[str, str]]:
+    for path in machine.root.rglob("*"):
+        if path.is_file() and not _IGNORED_FILES.match(name := str(path.relative_to(machine.root))):
+            yield name, path.read_text()
+
+
+def _objects(objects: list[meta.Object], mask: Callable[[str], str]) -> Iterator[tuple[str, str]]:
+    pods = Counter[str]()
+    for obj in objects:
+        kind, metadata = obj["kind"], obj["metadata"]
+        if kind == "Pod":
+            state = "ready" if invariants.is_ready(obj) else obj["status"].get("phase")
+            name = meta.labels_of(obj).get("app") or metadata.get("generateName") or metadata["name"]
+            pods[
+                f"{state} pods {metadata['namespace']}/{name} in {_network(obj['status'].get('podIP'))}"
+            ] += 1
+            continue
+        if meta.key_of(obj) == ("default", "kubernetes"):
+            obj["spec"].pop("ports")  # The API server of each case has another port.
+        fields = {key: value for key, value in obj.items() if key not in ("apiVersion", "metadata", "status")}
+        fields |= {
+            key: metadata.get(key) for key in ("labels", "annotations", "finalizers", "deletionTimestamp")
+        }
+        for key in ("clusterIP", "podCIDR"):
+            if address := fields.get("spec", {}).get(key):
+                fields["spec"] = fields["spec"] | {key: _network(address), f"{key}s": None}
+        text = json.dumps(fields, indent=1, sort_keys=True).replace("\\n", "\n")
+        yield f"{kind} {meta.key_of(obj)}", mask(text)
+    yield from ((name, str(count)) for name, count in pods.items())
+
+
+def _network(address: str | None) -> str:
+    """Return a network that is large enough to tell only the old CIDR from the new one."""
+    if not address or address == "None":
+        return "no network"
+    return str(ipaddress.ip_network(f"{address.partition('/')[0]}/16", strict=False))

@@ -1,0 +1,114 @@
+"""What users have in the cluster. Each public function is an action of a user."""
+
+from __future__ import annotations
+
+import contextlib
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta, resources
+from control_plane.client import rest
+from control_plane.dev.simulation import behaviour
+
+NAMESPACES = ("shop", "full", "legacy")
+_GITOPS_SERVICE = {
+    "apiVersion": "v1",
+    "kind": "Service",
+    "metadata": {"name": "gitops", "namespace": "shop"},
+    "spec": {"type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 80}]},
+}
+
+
+def _template(name: str, *, runs: str = "", **spec: object) -> meta.Object:
+    """A pod that takes some polls of the installer to become ready."""
+    metadata = {"labels": {"app": name}, "annotations": {behaviour.ANNOTATION: f"ready=4s{runs}"}}
+    return {"metadata": metadata, "spec": {"containers": [{"name": "main", "image": "app"}], **spec}}
+
+
+def _replicas(name: str, count: int, *, prefers: str = "", **spec: object) -> meta.Object:
+    if prefers:
+        preference = {"weight": 100, "preference": _on_node(prefers)}
+        spec["affinity"] = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [preference]}}
+    return {
+        "replicas": count,
+        "selector": {"matchLabels": {"app": name}},
+        "template": _template(name, **spec),
+    }
+
+
+def _on_node(name: str) -> meta.Object:
+    return {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [name]}]}
+
+
+async def deploy(api: rest.Client) -> None:
+    async def create(resource: resources.GroupVersionResource, key: str, **fields: object) -> None:
+        namespace, _, name = key.rpartition("/")
+        await api.create(resource, {"metadata": {"name": name}, **fields}, namespace)
+
+    for namespace in NAMESPACES:
+        await create(resources.NAMESPACES, namespace)
+    await create(resources.SECRETS, "shop/password", stringData={"password": "one"})
+    await create(resources.CONFIG_MAPS, "shop/settings", data={"color": "blue"})
+    # Only the PDB protects these replicas, which all prefer the node that is removed.
+    await create(resources.DEPLOYMENTS, "shop/web", spec=_replicas("web", 2, prefers="w2"))
+    budget = {"selector": {"matchLabels": {"app": "web"}}, "maxUnavailable": 1}
+    await create(resources.POD_DISRUPTION_BUDGETS, "shop/web", spec=budget)
+    service = _GITOPS_SERVICE["spec"] | {"externalIPs": ["198.51.100.7"]}
+    await create(resources.SERVICES, "shop/web", spec=service)
+    await _apply_from_git(api)
+    job = _template("report", runs=",run=1000h", restartPolicy="Never")
+    await create(resources.JOBS, "shop/report", spec={"template": job})
+    size = {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
+    volume = {
+        "local": {"path": "/data"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [_on_node("w1")]}},
+    }
+    await create(resources.PERSISTENT_VOLUMES, "data", spec=size | volume | {"capacity": {"storage": "1Gi"}})
+    request = {"resources": {"requests": {"storage": "1Gi"}}, "volumeName": "data"}
+    await create(resources.PERSISTENT_VOLUME_CLAIMS, "shop/data", spec=size | request)
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    await create(resources.STATEFUL_SETS, "shop/database", spec=_replicas("database", 1, volumes=volumes))
+    await create(resources.RESOURCE_QUOTAS, "full/pods", spec={"hard": {"pods": "2"}})
+    spread = {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"}
+    constraints = [spread | {"labelSelector": {"matchLabels": {"app": "queue"}}}]
+    queue = _replicas("queue", 2, topologySpreadConstraints=constraints)
+    await create(resources.DEPLOYMENTS, "full/queue", spec=queue)
+    await create(resources.DEPLOYMENTS, "legacy/old", spec=_replicas("old", 2, prefers="w1"))
+
+
+async def reject_replacements(api: rest.Client) -> None:
+    """Reject the new pods of a namespace. A dry run passes, so that the installer cannot know in advance."""
+    metadata = {"metadata": {"name": "frozen"}}
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
+    condition = "request.dryRun || request.namespace != 'legacy'"
+    policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": condition}]}
+    await api.create(resources.VALIDATING_ADMISSION_POLICIES, metadata | {"spec": policy})
+    binding = {"policyName": "frozen", "validationActions": ["Deny"]}
+    await api.create(resources.VALIDATING_ADMISSION_POLICY_BINDINGS, metadata | {"spec": binding})
+
+
+async def damage_settings(api: rest.Client) -> None:
+    await api.patch(resources.CONFIG_MAPS, "settings", {"data": {"color": "damaged"}}, "shop")
+
+
+async def _apply_from_git(api: rest.Client) -> None:
+    await api.patch(
+        resources.SERVICES,
+        "gitops",
+        _GITOPS_SERVICE,
+        "shop",
+        patch_type=rest.APPLY,
+        field_manager="git",
+        force=True,
+    )
+
+
+async def reconcile(api: rest.Client) -> None:
+    """Apply a Service again whenever it changes, as a GitOps controller does."""
+    selector = "metadata.name=gitops"
+    version = (await api.list(resources.SERVICES, "shop", field_selector=selector)).resource_version
+    async for event in api.watch(
+        resources.SERVICES, "shop", resource_version=version, field_selector=selector
+    ):
+        if event.type != "BOOKMARK":
+            with contextlib.suppress(api_errors.StatusError):
+                await _apply_from_git(api)
