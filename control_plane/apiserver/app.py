@@ -66,8 +66,9 @@ from control_plane.apiserver.storage import compaction, metered, space_monitor
 from control_plane.apiserver.storage import factory as storage
 from control_plane.apiserver.storage.interface import Backend, BackendUnavailable, Store
 from control_plane.apiserver.webhook import resolver
-from control_plane.component_base import app, feature_gates, logs, tasks
+from control_plane.component_base import app, feature_gates, logs
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib import tasks
 from control_plane.lib.clock import RealClock
 
 log = logging.getLogger(__name__)

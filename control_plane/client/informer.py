@@ -22,6 +22,7 @@ from control_plane.api.meta import ObjectKey, ObjectT, key_of, resource_version_
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import paused_namespaces
 from control_plane.client.rest import Client, Unavailable
+from control_plane.lib import tasks
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock, RealClock
 
@@ -446,7 +447,7 @@ async def run_in_background(
     factory: SharedInformerFactory, timeout: float | None = None
 ) -> AsyncIterator[SharedInformerFactory]:
     """Runs a factory in the background, synced on entry."""
-    task = asyncio.create_task(factory.run(), name="informers")
+    task = tasks.start_awaited("informers", factory.run())
     try:
         await factory.wait_for_sync(timeout)
         yield factory

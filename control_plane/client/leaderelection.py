@@ -28,6 +28,7 @@ from control_plane.api.resources import LEASES
 from control_plane.client import metrics
 from control_plane.client.events import EventRecorder
 from control_plane.client.rest import Client, Unavailable
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
@@ -100,15 +101,13 @@ class LeaderElector:
         """Waits to become leader, then runs ``work`` while the lease holds."""
         await self._acquire()
         self._client.write_block_reason = self._write_block_reason
-        worker = asyncio.create_task(_run_work(work), name=f"leader-{self._config.name}")
-        renewal_task = asyncio.create_task(self._renew_until_lost(), name=f"renew-{self._config.name}")
+        worker = tasks.start_awaited(f"leader-{self._config.name}", _run_work(work))
+        renewal_task = tasks.start_awaited(f"renew-{self._config.name}", self._renew_until_lost())
         try:
             await asyncio.wait([worker, renewal_task], return_when=asyncio.FIRST_COMPLETED)
         finally:
-            worker.cancel()
-            await asyncio.gather(worker, return_exceptions=True)
-            renewal_task.cancel()
-            await asyncio.gather(renewal_task, return_exceptions=True)
+            await tasks.stop(worker)
+            await tasks.stop(renewal_task)
             self._expires_at = math.inf
             if self.is_leader:
                 self._set_leader(False)

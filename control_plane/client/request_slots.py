@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 #: A request that exceeds upstream's SLO probably waits for a webhook, and is no load on the API server.
@@ -30,7 +31,7 @@ async def release_if_slow(slots: asyncio.Semaphore, clock: Clock) -> AsyncIterat
         await clock.sleep(_SLOW_SECONDS)
         slots.release()
 
-    timer = asyncio.create_task(release_later())
+    timer = tasks.start_job("slow-request", release_later())
     try:
         yield
     finally:

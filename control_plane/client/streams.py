@@ -14,6 +14,7 @@ import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 
+from control_plane.lib import tasks
 from control_plane.lib.grpc import connection, frames, hpack
 from control_plane.lib.grpc.status import RpcError
 from control_plane.lib.http.client import MAX_HANDSHAKE_TIMEOUT, ConnectionBroken, Pool
@@ -234,9 +235,7 @@ class Streams:
             if not self._supports_h2:
                 return None
             if self._connect_task is None:
-                self._connect_task = asyncio.create_task(self._connect(), name="connect-watches")
-                # Retrieve the exception even if all waiters were cancelled.
-                self._connect_task.add_done_callback(lambda task: task.cancelled() or task.exception())
+                self._connect_task = tasks.start_shared("connect-watches", self._connect())
             await asyncio.shield(self._connect_task)
 
     async def _connect(self) -> None:

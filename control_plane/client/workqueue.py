@@ -13,6 +13,7 @@ from collections.abc import Hashable
 from typing import Generic, TypeVar
 
 from control_plane.client.metrics import QueueMetrics
+from control_plane.lib import tasks
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock, RealClock
 
@@ -147,7 +148,11 @@ class WorkQueue(Generic[Key]):
                 return
             self._timer.cancel()
         self._timer_due_at = due_at
-        self._timer = asyncio.get_running_loop().create_task(self._run_delay_loop(), name="workqueue-timer")
+        self._timer = tasks.start_job("workqueue-timer", self._run_timer())
+
+    async def _run_timer(self) -> None:
+        while self._delayed_keys:  # A key can arrive just after the loop has returned.
+            await tasks.run_with_restarts("workqueue-timer", self._run_delay_loop, self._clock)
 
     async def _run_delay_loop(self) -> None:
         while self._delayed_keys:

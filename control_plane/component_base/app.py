@@ -15,20 +15,28 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import uvloop
+from prometheus_client import Counter
 
 from control_plane.api import nesting
 from control_plane.component_base import memory, stalls, systemd_notify
 from control_plane.component_base.flags import UsageError
 from control_plane.component_base.systemd_notify import notify as notify
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 
 Serve = Callable[[asyncio.Event], Awaitable[None]]
+
+TASK_FAILURES: Final = Counter(
+    "kubeforge_task_failures_total", "Background tasks that failed unexpectedly. The log names them."
+)
+tasks.count_failure = TASK_FAILURES.inc
 
 _START_EXTENSION: Final = 180
 """Seconds that a service has to finish starting once its dependency is available."""
@@ -57,12 +65,11 @@ async def extend_start_timeout(clock: Clock) -> AsyncIterator[None]:
             notify(f"EXTEND_TIMEOUT_USEC={_START_EXTENSION * 1_000_000}")
             await clock.sleep(_START_EXTENSION / 6)
 
-    task = asyncio.create_task(extend_timeout_periodically(), name="extend-start")
+    task = tasks.start_loop("extend-start", extend_timeout_periodically, clock)
     try:
         yield
     finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await tasks.stop(task)
 
 
 def run(serve: Serve) -> int:
@@ -138,15 +145,12 @@ async def _notify_watchdog() -> AsyncIterator[None]:
     """Notifies systemd's watchdog from the event loop, so that a frozen loop gets the service restarted."""
     seconds = systemd_notify.watchdog_period(os.environ)
     # Twice as often as required, which leaves most of the limit to a slow machine.
-    tasks = (
-        [asyncio.create_task(systemd_notify.run(seconds / 2, RealClock()), name="watchdog")]
-        if seconds
-        else []
-    )
+    notify_periodically = partial(systemd_notify.run, (seconds or 0) / 2, RealClock())
+    running = [tasks.start_loop("watchdog", notify_periodically)] if seconds else []
     try:
         yield
     finally:
-        await _cancel_all(tasks)
+        await _cancel_all(running)
 
 
 async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[], Awaitable[None]]]) -> None:
@@ -157,22 +161,22 @@ async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[
     async def run_worker(worker: Callable[[], Awaitable[None]]) -> None:
         await worker()
 
-    tasks = [asyncio.create_task(run_worker(worker), name=name) for name, worker in workers]
-    waiter = asyncio.create_task(stop.wait(), name="stop")
+    running = [tasks.start_awaited(name, run_worker(worker)) for name, worker in workers]
+    waiter = tasks.start_awaited("stop", stop.wait())
     try:
-        await asyncio.wait([waiter, *tasks], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([waiter, *running], return_when=asyncio.FIRST_COMPLETED)
     finally:
         waiter.cancel()
-        await _cancel_all(tasks)
-        results = await asyncio.gather(*tasks, return_exceptions=True)
+        await _cancel_all(running)
+        results = await asyncio.gather(*running, return_exceptions=True)
     failures = [item for item in results if isinstance(item, Exception)]
     if failures:
         raise failures[0]
 
 
-async def _cancel_all(tasks: Iterable[asyncio.Task[None]]) -> None:
+async def _cancel_all(running: Iterable[asyncio.Task[None]]) -> None:
     """Cancels tasks until they stop. A task can miss a cancellation just as its await completes."""
-    pending_tasks = set(tasks)
+    pending_tasks = set(running)
     while pending_tasks:
         for task in pending_tasks:
             task.cancel()

@@ -20,6 +20,7 @@ from control_plane.client.leaderelection import LeaderElectionConfig, LeaderElec
 from control_plane.client.rest import Client
 from control_plane.component_base import app, secure_port, serving
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib import tasks
 
 #: The leader's work, which runs until it is cancelled.
 Work = Callable[[Client], Awaitable[None]]
@@ -69,7 +70,7 @@ class Leader:
 
         Raises: UsageError when the lease was lost.
         """
-        events = asyncio.create_task(self._recorder.run(), name="leader-events")
+        events = tasks.start_loop("leader-events", self._recorder.run)
         try:
             if self._elector is None:
                 await work()
@@ -78,8 +79,7 @@ class Leader:
         except LostLeadership as error:
             raise UsageError(str(error)) from error
         finally:
-            events.cancel()
-            await asyncio.gather(events, return_exceptions=True)
+            await tasks.stop(events)
 
 
 def new_holder_identity() -> str:

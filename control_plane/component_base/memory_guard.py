@@ -26,6 +26,7 @@ from prometheus_client import Gauge
 
 from control_plane.client import informer, paused_namespaces
 from control_plane.component_base import capacity, memory_blame
+from control_plane.lib import tasks
 from control_plane.lib.files import atomic_write
 
 log = logging.getLogger(__name__)
@@ -180,7 +181,7 @@ def guard_memory(path: Path) -> Iterator[None]:
     faulthandler.enable(crash_file, all_threads=False)
     guard.pause_namespaces()
     signal.signal(_EXIT_SIGNAL, lambda *_: guard.exit())
-    threading.Thread(target=guard.watch, args=(stopped,), name="memory-guard", daemon=True).start()
+    tasks.start_thread("memory-guard", lambda: guard.watch(stopped))
     try:
         yield
     except BaseException as error:

@@ -29,7 +29,7 @@ from control_plane.controller_manager import options as controller_options
 from control_plane.dev import credentials, manifests, metrics, options, snapshot, users
 from control_plane.dev.simulated_addresses import SimulatedAddresses
 from control_plane.dev.simulation import fleet, kinds, nodes, server, stages, template_functions, volumes
-from control_plane.lib import sockets
+from control_plane.lib import sockets, tasks
 from control_plane.lib.clock import MovableClock
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 from control_plane.scheduler import app as scheduler
@@ -107,7 +107,7 @@ class Cluster:
             )
             stack.enter_context(sockets.use_dial_guard(simulated_addresses.check))
             api_stop = asyncio.Event()
-            server_task = asyncio.create_task(api.run(api_stop), name="kube-apiserver")
+            server_task = tasks.start_awaited("kube-apiserver", api.run(api_stop))
 
             async def stop_api_server() -> None:
                 api_stop.set()

@@ -290,7 +290,9 @@ def remove_features(context: Context, outcome: Outcome, stops: str) -> Outcome:
     """Stop the features that are turned off, and only then delete their files and objects."""
     if not (leaving := feature_removal.due(outcome.inventory, stops, context.scope)):
         return outcome
-    step = context.reporter.step
+    step, provider = context.reporter.step, outcome.inventory.settings.dns.provider
+    if provider == "coredns" and feature_removal.stops_cluster_dns(outcome.inventory, leaving):
+        dns_pods.wait_until_ready(context.state, step)
     outcome = update_outcome(
         outcome, inventory=feature_removal.run(outcome.inventory, context.state, leaving, step)
     )

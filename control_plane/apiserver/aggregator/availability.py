@@ -22,6 +22,7 @@ from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.apiserver.webhook import error_messages, resolver
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.lib.metrics.workqueue import QueueMetrics
 
@@ -253,17 +254,17 @@ class Availability:
             failure = check_service(self._api_services.store, remote)
         if failure is not None:
             return failure
-        tasks = [asyncio.create_task(self._probe_server(remote)) for _ in range(ATTEMPTS)]
+        probes = [
+            tasks.start_awaited("apiservice-probe", self._probe_server(remote)) for _ in range(ATTEMPTS)
+        ]
         problem = ""
         try:
-            for finished_task in asyncio.as_completed(tasks):
+            for finished_task in asyncio.as_completed(probes):
                 problem = await finished_task
                 if not problem:
                     return PASSED
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await tasks.stop(*probes)
         return Verdict("False", "FailedDiscoveryCheck", problem)
 
     async def _probe_server(self, remote_server: Remote) -> str:

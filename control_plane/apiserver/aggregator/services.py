@@ -16,6 +16,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.aggregator.priorities import GroupVersionPriority
 from control_plane.apiserver.storage.interface import Event, Store
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -106,13 +107,10 @@ class Services:
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.add(waiter)
-        sleep_task = asyncio.ensure_future(clock.sleep(seconds))
         try:
-            await asyncio.wait((waiter, sleep_task), return_when=asyncio.FIRST_COMPLETED)
+            await tasks.first(waiter, clock.sleep(seconds))
         finally:
             self._waiters.discard(waiter)
-            waiter.cancel()
-            sleep_task.cancel()
 
     def get(self, name: str) -> Object | None:
         entry = self.store.peek(PREFIX, "", name)

@@ -25,7 +25,7 @@ from control_plane.apiserver.registry.interface import DeleteOptions, ListOption
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.subresources.base import no_validation
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
-from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Event, NotFound, Store
 from control_plane.lib.clock import Clock
 from control_plane.lib.metrics.workqueue import QueueMetrics
 
@@ -107,7 +107,7 @@ class Controllers:
         delay = 0.0
         try:
             delay = await self.reconcile(name)
-        except (StatusError, BackendUnavailable, KeyError, ValueError) as error:
+        except (StatusError, BackendUnavailable, NotFound, ValueError) as error:
             log.warning("CRD %s could not be updated: %s", name, error)
             delay = _RETRY_SECONDS
         except Exception:  # One bad CRD must not stop the others.
@@ -151,7 +151,7 @@ class Controllers:
 
         try:
             await self._update_status(name, build_desired_status)
-        except KeyError:
+        except NotFound:
             log.debug("%s is gone", name)
         return True
 
@@ -245,7 +245,7 @@ class Controllers:
             return plan.object if isinstance(plan, deletion.Keep) else obj
 
         for entry in self._store.scan(parsed_crd.prefix):
-            with contextlib.suppress(KeyError):
+            with contextlib.suppress(NotFound):
                 if can_be_finalized and entry.decode()["metadata"].get("finalizers"):
                     await self._store.update(parsed_crd.prefix, entry.namespace, entry.name, mark_terminating)
                 else:
@@ -268,7 +268,7 @@ class Controllers:
             if current_crd["metadata"].get("finalizers"):
                 raise errors.conflict(crd_info.RESOURCE, name, group=crd_info.GROUP)
 
-        with contextlib.suppress(KeyError):  # It was deleted concurrently.
+        with contextlib.suppress(NotFound):  # It was deleted concurrently.
             entry = await self._store.update(crd_info.PREFIX, "", name, drop_cleanup_finalizer)
             if not entry.decode()["metadata"].get("finalizers"):
                 await self._store.delete(crd_info.PREFIX, "", name, require_no_finalizers)

@@ -27,6 +27,7 @@ from control_plane.apiserver.registry.interface import (
 from control_plane.apiserver.registry.status import StatusRegistry
 from control_plane.apiserver.registry.strategy import CheckName, Strategy
 from control_plane.apiserver.request import RequestContext
+from control_plane.apiserver.storage.interface import NotFound
 
 _DELETION_PENDING_MESSAGE = (
     "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
@@ -227,7 +228,7 @@ class CrdRegistry(GenericRegistry):
 
         try:
             return await self.store.update(self.prefix, "", name, set_terminating)
-        except KeyError as error:
+        except NotFound as error:
             raise self.not_found_error(name) from error
 
 

@@ -17,7 +17,7 @@ from prometheus_client.core import CounterMetricFamily
 
 from control_plane.api import errors, legacy_tokens, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, NotFound, Store
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +109,7 @@ async def track_last_used(store: Store, secret: Entry, now: float) -> None:
 
     try:
         await store.update("secrets", secret.namespace, secret.name, set_last_used_label)
-    except (KeyError, errors.StatusError, BackendUnavailable) as error:
+    except (NotFound, errors.StatusError, BackendUnavailable) as error:
         log.error(
             "Failed to label legacy service account token %s/%s with last-used date, err: %s",
             secret.namespace,

@@ -25,6 +25,7 @@ from prometheus_client import Gauge, Histogram
 
 from control_plane.apiserver.authentication import provider_requests
 from control_plane.component_base import config_reload_metrics
+from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 
@@ -125,13 +126,10 @@ class Provider:
 
     def start(self) -> None:
         if self._discovery_task is None:
-            self._discovery_task = asyncio.create_task(self._discover_provider(), name="oidc-discovery")
+            self._discovery_task = tasks.start_loop("oidc-discovery", self._discover_provider)
 
     async def close(self) -> None:
-        for task in (self._discovery_task, self._fetch_task):
-            if task is not None:
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
+        await tasks.stop(self._discovery_task, self._fetch_task)
 
     async def wait_for_discovery(self) -> None:
         """Waits for the provider's configuration."""
@@ -226,9 +224,7 @@ class Provider:
         Raises: FetchError.
         """
         if self._fetch_task is None or self._fetch_task.done():
-            self._fetch_task = asyncio.create_task(self._fetch_keys(), name="oidc-keys")
-            # Retrieve the exception in case all callers were cancelled.
-            self._fetch_task.add_done_callback(lambda task: task.cancelled() or task.exception())
+            self._fetch_task = tasks.start_shared("oidc-keys", self._fetch_keys())
         await asyncio.shield(self._fetch_task)
 
     async def _fetch_keys(self) -> None:

@@ -17,6 +17,7 @@ from prometheus_client import REGISTRY, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from control_plane.apiserver.authentication import interface
+from control_plane.lib import tasks
 from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 MAX_ENTRIES = 8192
@@ -101,21 +102,17 @@ class TokenCache:
     ) -> interface.TokenResult | None:
         fetch_task = self._pending_fetches.get(key)
         if fetch_task is None:
-            fetch_task = asyncio.ensure_future(self._authenticate_and_cache(key, token, audiences))
+            fetch_task = tasks.start_shared(
+                "token-review", self._authenticate_and_cache(key, token, audiences)
+            )
             self._pending_fetches[key] = fetch_task
-            fetch_task.add_done_callback(lambda future: self._on_fetch_done(key, future))
+            fetch_task.add_done_callback(lambda _: self._pending_fetches.pop(key))
         METRICS.active_fetch_counts["blocked"] += 1
         try:
             # Cancelling one caller must not cancel the lookup for the others.
             return await asyncio.shield(fetch_task)
         finally:
             METRICS.active_fetch_counts["blocked"] -= 1
-
-    def _on_fetch_done(self, key: bytes, future: asyncio.Future[interface.TokenResult | None]) -> None:
-        del self._pending_fetches[key]
-        # Retrieve the exception in case all callers were cancelled.
-        if not future.cancelled():
-            future.exception()
 
     async def _authenticate_and_cache(
         self, key: bytes, token: str, audiences: tuple[str, ...]

@@ -19,7 +19,8 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import writer
-from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Event, NotFound, Store
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -83,19 +84,7 @@ class KubernetesService:
                 if str(error) != last_error:
                     last_error = str(error)
                     log.error("unable to reconcile the kubernetes endpoints: %s", error)
-            await self._wait_for_lease_change_or_interval()
-
-    async def _wait_for_lease_change_or_interval(self) -> None:
-        tasks = [
-            asyncio.create_task(self._clock.sleep(INTERVAL), name="kubernetes-service/interval"),
-            asyncio.create_task(self._lease_changed_event.wait(), name="kubernetes-service/wake"),
-        ]
-        try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await tasks.wait_for_event(self._lease_changed_event, INTERVAL, self._clock)
 
     async def reconcile(self) -> None:
         if self._is_stopped:
@@ -114,7 +103,7 @@ class KubernetesService:
         own_address = self._options.advertise_address
         try:
             await self._store.delete(LEASES, "", own_address)
-        except KeyError:
+        except NotFound:
             return
         peer_addresses = [entry.name for entry in self._store.scan(LEASES) if entry.name != own_address]
         if peer_addresses:

@@ -18,7 +18,14 @@ from control_plane.api import errors, meta, scheme
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import identity, writer
 from control_plane.apiserver.registry.catalog import Catalog
-from control_plane.apiserver.storage.interface import BackendUnavailable, Event, NotRegistered, Store
+from control_plane.apiserver.storage.interface import (
+    BackendUnavailable,
+    Event,
+    NotFound,
+    NotRegistered,
+    Store,
+)
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -67,20 +74,9 @@ class Migrator:
                         await self._run_pending_migrations(resource.storage_prefix)
                 except (errors.StatusError, BackendUnavailable, NotRegistered, TimeoutError) as error:
                     log.error("storage version migration will be retried: %s", error)
-                await self._wait_for_change_or_interval()
+                await tasks.wait_for_event(self._migrations_changed_event, INTERVAL, self._clock)
         finally:
             unsubscribe()
-
-    async def _wait_for_change_or_interval(self) -> None:
-        change_task = asyncio.create_task(
-            self._migrations_changed_event.wait(), name="storage-migration/changed"
-        )
-        sleep_task = asyncio.create_task(self._clock.sleep(INTERVAL), name="storage-migration/interval")
-        try:
-            await asyncio.wait((change_task, sleep_task), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            change_task.cancel()
-            sleep_task.cancel()
 
     def _is_leader(self) -> bool:
         """Whether this server's identity Lease sorts first among those of the live API servers."""
@@ -129,7 +125,7 @@ class Migrator:
                 await self._update_crd_condition(crd, FAILED, name)
                 await self._update_migration_status(name, FAILED, f"{entry.key}: {error}")
                 return
-            except KeyError:
+            except NotFound:
                 continue
             count += 1
         log.info("storage version migration %s has seen %d objects of %s", name, count, plural)

@@ -36,7 +36,14 @@ from control_plane.apiserver.registry.interface import (
 from control_plane.apiserver.registry.strategy import Strategy, validate_path_segment_name
 from control_plane.apiserver.registry.validation import objectmeta
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, GuardFailed, KeyExists, Store
+from control_plane.apiserver.storage.interface import (
+    BackendUnavailable,
+    Entry,
+    GuardFailed,
+    KeyExists,
+    NotFound,
+    Store,
+)
 from control_plane.lib.clock import Clock
 
 _DELETE_WORKERS = 32
@@ -281,7 +288,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                     if readmissions > _MAX_READMISSIONS:
                         raise self.conflict_error(name, _RESERVATION_LOST) from error
                     continue
-                except KeyError as error:
+                except NotFound as error:
                     raise self.not_found_error(name) from error
                 except _RemoveInsteadOfUpdate as removal:
                     with contextlib.suppress(_ChangedBeforeRemoval):  # Retry with the latest version.
@@ -419,7 +426,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             if revision != removal.revision:
                 raise _ChangedBeforeRemoval
 
-        with contextlib.suppress(KeyError):  # It was removed concurrently.
+        with contextlib.suppress(NotFound):  # It was removed concurrently.
             await self.store.delete(self.prefix, namespace, name, require_same_revision)
         if self.lifecycle_hooks is not None:
             await self.lifecycle_hooks.after_delete(removal.object)
@@ -495,13 +502,13 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 return _with_deletion_metadata(entry, deletion_fields), True
             except _MarkInsteadOfRemove:
                 pass
-            except KeyError as error:
+            except NotFound as error:
                 raise self.not_found_error(name) from error
             try:
                 return await self.store.update(self.prefix, namespace, name, mark_terminating), False
             except _RemoveInsteadOfUpdate:
                 continue
-            except KeyError as error:
+            except NotFound as error:
                 raise self.not_found_error(name) from error
 
     async def _dry_run_delete(

@@ -37,6 +37,7 @@ from control_plane.apiserver.storage.interface import (
     Transformer,
 )
 from control_plane.apiserver.storage.watch import Fanout
+from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 
@@ -232,7 +233,7 @@ class Replica:
         if self._transformer is not None and self._retry_task is None:
             await self._transformer.start()
             self._transformer.subscribe(self._retry_requested_event.set)
-            self._retry_task = asyncio.create_task(self._retry_unreadable_values(), name="storage-unreadable")
+            self._retry_task = tasks.start_loop("storage-unreadable", self._retry_unreadable_values)
         await self._backend.start()
         try:
             revision = await self._initial_load()
@@ -242,16 +243,23 @@ class Replica:
         self._reset_to_revision(revision)
         self._start_watch_task(reload=False)
         if not self._backend.has_local_revision:  # Nothing else can write to an embedded datastore.
-            self._consistency_task = asyncio.create_task(
-                self._consistency_checker.run(), name="storage-consistency"
-            )
-        self._history_trim_task = asyncio.create_task(
-            self._trim_history_periodically(), name="storage-history"
-        )
+            self._consistency_task = tasks.start_loop("storage-consistency", self._consistency_checker.run)
+        self._history_trim_task = tasks.start_loop("storage-history", self._trim_history_periodically)
 
     def _start_watch_task(self, *, reload: bool) -> None:
-        self._watch_task = asyncio.create_task(self._watch_backend(reload), name="storage-watch")
-        self._watch_task.add_done_callback(self._on_watch_task_done)
+        async def watch() -> None:
+            nonlocal reload
+            try:
+                await self._watch_backend(reload)
+            except Exception as error:
+                # A batch may be half applied, so the next attempt loads everything again.
+                self.unready_reason, reload = f"the watch of the storage backend has ended: {error!r}", True
+                raise
+            if self.unready_reason != "the store is closed":
+                self.unready_reason = "the watch of the storage backend has ended"
+                log.error("%s", self.unready_reason)
+
+        self._watch_task = tasks.start_loop("storage-watch", watch)
 
     def _snapshot(self) -> cache_consistency.Snapshot | None:
         if self.unready_reason:
@@ -273,24 +281,16 @@ class Replica:
         """Replaces the watch with one that begins by reloading the cache."""
         assert self._watch_task is not None
         self.unready_reason = _REBUILDING
-        self._watch_task.cancel()
-        await asyncio.gather(self._watch_task, return_exceptions=True)
+        await tasks.stop(self._watch_task)
         self._start_watch_task(reload=True)
 
     async def close(self) -> None:
-        if self._consistency_task is not None:
-            self._consistency_task.cancel()
-            await asyncio.gather(self._consistency_task, return_exceptions=True)
+        await tasks.stop(self._consistency_task)
         self.unready_reason = "the store is closed"
-        if self._watch_task is not None:
-            self._watch_task.cancel()
-            await asyncio.gather(self._watch_task, return_exceptions=True)
-        if self._history_trim_task is not None:
-            self._history_trim_task.cancel()
-            await asyncio.gather(self._history_trim_task, return_exceptions=True)
+        await tasks.stop(self._watch_task)
+        await tasks.stop(self._history_trim_task)
         if self._retry_task is not None and self._transformer is not None:
-            self._retry_task.cancel()
-            await asyncio.gather(self._retry_task, return_exceptions=True)
+            await tasks.stop(self._retry_task)
             await self._transformer.close()
         for resource in self.resources.values():
             resource.fanout.terminate_all_watches()
@@ -306,12 +306,6 @@ class Replica:
         if len(self._round_revisions) == _ROUNDS:
             self._history.forget_until_revision(self._round_revisions[0])
         self._round_revisions.append(self.revision_gate.revision)
-
-    def _on_watch_task_done(self, watch_task: asyncio.Task[None]) -> None:
-        if not watch_task.cancelled() and self.unready_reason != "the store is closed":
-            error = watch_task.exception()
-            self.unready_reason = f"the watch of the storage backend has ended: {error!r}"
-            log.error("%s", self.unready_reason, exc_info=error)
 
     async def _initial_load(self) -> int:
         """Loads the cache page by page, so that values are not held twice."""

@@ -15,6 +15,7 @@ import heapq
 from collections.abc import Awaitable, Callable
 
 from control_plane.apiserver.storage.interface import BackendUnavailable
+from control_plane.lib import tasks
 
 #: The loop iterations that a query waits for more readers. They take microseconds on an idle server, and
 #: batch many reads on a busy one.
@@ -70,7 +71,7 @@ class RevisionQueryBatcher:
         reader: asyncio.Future[int] = loop.create_future()
         self._waiting_readers.append(reader)
         if self._query_task is None:
-            self._query_task = loop.create_task(self._run_batched_queries(), name="read-index")
+            self._query_task = tasks.start_job("read-index", self._run_batched_queries(), loop)
         return reader
 
     async def _run_batched_queries(self) -> None:
@@ -97,9 +98,7 @@ class RevisionQueryBatcher:
                     reader.set_result(revision)
 
     async def close(self) -> None:
-        if self._query_task is not None:
-            self._query_task.cancel()
-            await asyncio.gather(self._query_task, return_exceptions=True)
+        await tasks.stop(self._query_task)
         _fail_readers(self._waiting_readers, BackendUnavailable("the store is closing"))
 
 

@@ -25,6 +25,7 @@ import msgspec
 
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
+from control_plane.lib import tasks
 from control_plane.lib.grpc.channel import Channel, Stream
 from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError
 
@@ -163,17 +164,10 @@ class Members:
         self._loop = asyncio.get_running_loop()
         self._members = [Member(endpoint, self._tls_context) for endpoint in self._endpoints]
         self.current = self._members[0]
-        self._watchdog_task = self._loop.create_task(self._monitor_member(), name="etcd-watchdog")
+        self._watchdog_task = tasks.start_loop("etcd-watchdog", self._monitor_member)
 
     async def close(self) -> None:
-        tasks = [
-            task
-            for task in (self._watchdog_task, self._heartbeat_task, self._selection_task)
-            if task is not None
-        ]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await tasks.stop(self._watchdog_task, self._heartbeat_task, self._selection_task)
         await asyncio.gather(*(member.close() for member in self._members))
 
     @property
@@ -275,9 +269,7 @@ class Members:
     def _start_member_selection(self, *, suspicion: bool, reason: str) -> None:
         if self._selection_task is None:
             self._last_selection_time = self._loop.time()
-            self._selection_task = self._loop.create_task(
-                self._select_member(suspicion, reason), name="etcd-contest"
-            )
+            self._selection_task = tasks.start_job("etcd-contest", self._select_member(suspicion, reason))
 
     async def _select_member(self, is_suspected: bool, reason: str) -> None:
         previous_member = self.current
@@ -321,7 +313,7 @@ class Members:
             await member.read_linearizable_revision()
             return member
 
-        runners = [asyncio.create_task(probe_member(member), name="etcd-probe") for member in self._members]
+        runners = [tasks.start_awaited("etcd-probe", probe_member(member)) for member in self._members]
         try:
             done: set[asyncio.Task[Member]] = set()
             while not done:
@@ -332,9 +324,7 @@ class Members:
                     log.warning("etcd: none of %s is available: %s", ", ".join(self._endpoints), reason)
             return next(iter(done)).result()
         finally:
-            for runner in runners:
-                runner.cancel()
-            await asyncio.gather(*runners, return_exceptions=True)
+            await tasks.stop(*runners)
 
     # -- monitoring the current member
 
@@ -363,7 +353,7 @@ class Members:
             elif now - self._last_response_time > HEARTBEAT and (
                 self._heartbeat_task is None or self._heartbeat_task.done()
             ):
-                self._heartbeat_task = self._loop.create_task(self._heartbeat(), name="etcd-heartbeat")
+                self._heartbeat_task = tasks.start_job("etcd-heartbeat", self._heartbeat())
 
     async def _heartbeat(self) -> None:
         with contextlib.suppress(BackendUnavailable, Rejected):

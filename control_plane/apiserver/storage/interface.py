@@ -51,6 +51,10 @@ class GuardFailed(Exception):
     """A write was not applied because one of its guards no longer holds."""
 
 
+class NotFound(KeyError):
+    """The object does not exist. Catch this and not KeyError, which any bug can raise."""
+
+
 class KeyExists(Exception):
     """The key to create already exists."""
 
@@ -408,7 +412,7 @@ class Store(Protocol):
 
         The first try may use the cache; ``transform`` is told the revision and checks preconditions itself.
         When it raises after having seen a cached object that turns out stale, it is called once more with the
-        newest. With a missing object: ``transform(None, 0)`` with ``upsert``, else ``KeyError`` is raised.
+        newest. With a missing object: ``transform(None, 0)`` with ``upsert``, else ``NotFound`` is raised.
         ``guards`` is read after each ``transform``, which may fill it. One that fails raises ``GuardFailed``.
         """
 
@@ -419,7 +423,7 @@ class Store(Protocol):
         """
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
-        """Deletes an object; returns its last state with the deletion's revision. Raises ``KeyError`` if
+        """Deletes an object; returns its last state with the deletion's revision. Raises ``NotFound`` if
         missing."""
 
     async def delete_unreadable(

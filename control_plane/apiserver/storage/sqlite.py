@@ -8,7 +8,6 @@ does this itself, which is cheaper than a thread. A lock on ``<file>.lock`` keep
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import fcntl
 import logging
 import os
@@ -37,6 +36,7 @@ from control_plane.apiserver.storage.interface import (
     ValueTooLarge,
 )
 from control_plane.lib import clock as clocks
+from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -111,7 +111,7 @@ class SQLiteBackend:
         except sqlite3.Error as error:
             self._release_file_lock()
             raise BackendUnavailable(f"cannot open the datastore {self._path}: {error}") from error
-        self._expiry_task = self._loop.create_task(self._run_expiry_loop(), name="sqlite-expiry")
+        self._expiry_task = tasks.start_loop("sqlite-expiry", self._run_expiry_loop)
 
     async def _open_table(self) -> int:
         """Opens the table and returns its revision."""
@@ -119,17 +119,11 @@ class SQLiteBackend:
             self._inline_table = sqlite_table.Table(self._path, self._synchronous)
             return self._inline_table.revision
         open_future: asyncio.Future[int] = self._loop.create_future()
-        self._thread = threading.Thread(
-            target=self._run_worker_thread, args=(open_future,), name="sqlite", daemon=True
-        )
-        self._thread.start()
+        self._thread = tasks.start_thread("sqlite", lambda: self._run_worker_thread(open_future))
         return await open_future
 
     async def close(self) -> None:
-        if self._expiry_task is not None:
-            self._expiry_task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._expiry_task
+        await tasks.stop(self._expiry_task)
         if self._thread is not None:
             self._job_queue.put(None)
             await asyncio.to_thread(self._thread.join)
@@ -349,19 +343,16 @@ class SQLiteBackend:
             now = self._clock.now().timestamp()
             try:
                 self._next_expiry_time = await self._submit_job(lambda table: table.delete_expired(now))  # noqa: B023 - awaited in this turn
-            except BackendUnavailable:
+            except (BackendUnavailable, StatusError):  # The writer has logged why, such as a full disk.
                 self._next_expiry_time = now + 5
             await self._wait_for_next_expiry(now)
 
     async def _wait_for_next_expiry(self, now: float) -> None:
-        waiters: list[asyncio.Future[Any]] = [asyncio.ensure_future(self._earlier_expiry_event.wait())]
         if self._next_expiry_time:
-            waiters.append(asyncio.ensure_future(self._clock.sleep(max(self._next_expiry_time - now, 1.0))))
-        try:
-            await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for waiter in waiters:
-                waiter.cancel()
+            seconds = max(self._next_expiry_time - now, 1.0)
+            await tasks.wait_for_event(self._earlier_expiry_event, seconds, self._clock)
+        else:
+            await self._earlier_expiry_event.wait()
 
 
 def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBackend:

@@ -33,6 +33,7 @@ from control_plane.apiserver.storage.interface import (
     KeyExists,
     KeyValue,
     Normalize,
+    NotFound,
     NotRegistered,
     OutcomeUnknown,
     Page,
@@ -45,6 +46,7 @@ from control_plane.apiserver.storage.interface import (
 )
 from control_plane.apiserver.storage.staleness import StalenessMonitor
 from control_plane.apiserver.storage.watch_index import EVERYTHING
+from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 
@@ -103,14 +105,10 @@ class CachedStore:
     async def start(self) -> None:
         await self._cache_replica.start()
         if not self._has_local_revision:  # An embedded datastore cannot become unreachable.
-            self._staleness_task = asyncio.create_task(
-                self._staleness_monitor.run(), name="storage-staleness"
-            )
+            self._staleness_task = tasks.start_loop("storage-staleness", self._staleness_monitor.run)
 
     async def close(self) -> None:
-        if self._staleness_task is not None:
-            self._staleness_task.cancel()
-            await asyncio.gather(self._staleness_task, return_exceptions=True)
+        await tasks.stop(self._staleness_task)
         await self._revision_batcher.close()
         await self._cache_replica.close()
 
@@ -302,7 +300,7 @@ class CachedStore:
         try:
             while True:
                 if current_entry is None and not upsert:
-                    raise KeyError(resource.key(namespace, name))
+                    raise NotFound(resource.key(namespace, name))
                 try:
                     obj = await transform(
                         await offloading.run(current_entry.decode) if current_entry else None,
@@ -412,7 +410,7 @@ class CachedStore:
             current_entry, is_latest = await self._get_latest_entry(resource, namespace, name), True
         while True:
             if current_entry is None:
-                raise KeyError(resource.key(namespace, name))
+                raise NotFound(resource.key(namespace, name))
             try:
                 if validate is not None:
                     await validate(current_entry.decode(), current_entry.revision)

@@ -17,6 +17,7 @@ from control_plane.client import rest
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.dev.simulation import behaviour, members, nodes, pod
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.node import admission, lease
@@ -369,13 +370,7 @@ class Fleet:
         if seconds is None:
             await self._wakeup_changed_event.wait()
             return
-        sleep_task = asyncio.ensure_future(self._clock.sleep(seconds))
-        wakeup_changed = asyncio.ensure_future(self._wakeup_changed_event.wait())
-        try:
-            await asyncio.wait((sleep_task, wakeup_changed), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            sleep_task.cancel()
-            wakeup_changed.cancel()
+        await tasks.wait_for_event(self._wakeup_changed_event, seconds, self._clock)
 
 
 def _has_non_status_change(old: v1.Pod, new: v1.Pod) -> bool:

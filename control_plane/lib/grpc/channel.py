@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from control_plane.lib import sockets
+from control_plane.lib import sockets, tasks
 from control_plane.lib.grpc import hpack
 from control_plane.lib.grpc.connection import WINDOW, Call, Connection
 from control_plane.lib.grpc.status import Code, RpcError
@@ -266,7 +266,7 @@ class Channel:
             return
         self._queued_calls.append((block, message, end_stream, call))
         if self._connect_task is None:
-            self._connect_task = asyncio.get_running_loop().create_task(self._connect(), name="rpc-connect")
+            self._connect_task = tasks.start_job("rpc-connect", self._connect())
 
     def _encode_headers(self, method: str, metadata: Metadata) -> bytes:
         return hpack.encode(

@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Final, cast
 from urllib.parse import quote
 
+from control_plane.lib import tasks
 from control_plane.lib.grpc import frames, hpack
 from control_plane.lib.grpc.status import Code, RpcError
 
@@ -231,9 +232,7 @@ class _Connection(asyncio.Protocol):
         """Starts the handler once the request is complete."""
         call = self._calls[stream_id]
         if flags & frames.END_STREAM and call.handler_task is None:
-            call.handler_task = asyncio.get_running_loop().create_task(
-                self._run_handler(stream_id, call), name=call.path
-            )
+            call.handler_task = tasks.start_job(call.path, self._run_handler(stream_id, call))
 
     def _on_window_update(self, stream_id: int, size: int) -> None:
         if stream_id == 0:

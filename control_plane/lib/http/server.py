@@ -207,14 +207,14 @@ class Server:
             )
 
     def _sweep_idle_connections(self) -> None:
-        timeout = REQUEST_TIMEOUT
-        self.core.enforce_timeouts(
-            self.core.clock(), idle_timeout=timeout, head_timeout=timeout, unread_timeout=timeout
-        )
         # A server without connections does not wake up.
         loop = asyncio.get_running_loop()
         self._idle_sweep_timer = (
             loop.call_later(SWEEP_INTERVAL, self._sweep_idle_connections) if self.connections else None
+        )
+        timeout = REQUEST_TIMEOUT
+        self.core.enforce_timeouts(
+            self.core.clock(), idle_timeout=timeout, head_timeout=timeout, unread_timeout=timeout
         )
 
     async def _serve_request(self, incoming_request: core.Request) -> messages.Response | None:

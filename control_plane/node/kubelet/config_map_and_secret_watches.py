@@ -15,6 +15,7 @@ from typing import Final
 
 from control_plane.api import meta, resources, v1
 from control_plane.client import informer, rest
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.volumes import payload
 
@@ -97,7 +98,9 @@ class ObjectCache:
             clock=self._clock,
         )
         source.on_change(lambda _: self._notify_pods(reference))
-        return source, self._task_group.create_task(source.run(), name=f"watch-{kind}-{namespace}/{name}")
+        return source, tasks.start_loop(
+            f"watch-{kind}-{namespace}/{name}", source.run, self._clock, self._task_group
+        )
 
     def _notify_pods(self, reference: Reference) -> None:
         entry = self._entries_by_reference.get(reference)

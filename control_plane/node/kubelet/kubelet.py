@@ -15,7 +15,8 @@ import logging
 import os
 
 from control_plane.client import rest
-from control_plane.component_base import app, tasks
+from control_plane.component_base import app
+from control_plane.lib import tasks
 from control_plane.lib.clock import RealClock
 from control_plane.node.kubelet import host_checks, machine, metrics, node_ip, startup, tracing
 from control_plane.node.kubelet.assembly import loops, parts
@@ -111,7 +112,7 @@ async def _run_kubelet(host: Host, client: rest.Client | None, stop: asyncio.Eve
                     host.options.config, base_deps.cgroups, base_deps.report.node
                 )
             for name, loop_function in loops.build_loops(components).items():
-                group.create_task(tasks.run_with_restarts(name, loop_function, host.clock), name=name)
+                tasks.start_loop(name, loop_function, host.clock, group)
             exit_stack.push_async_callback(components.listener.stop)
             await components.listener.start()
             metrics.NODE_NAME.labels(host.options.node_name).set(1)

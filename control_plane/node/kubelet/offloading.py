@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
+from control_plane.lib import tasks
+
 T = TypeVar("T")
 
 _SLICE_SECONDS: Final = 0.005
@@ -32,7 +34,7 @@ class Pacer:
 
 async def run_to_completion(call: Awaitable[T]) -> T:
     """Awaits ``call``, and delays a cancellation until it ends, so that no cleanup overtakes it."""
-    task = asyncio.ensure_future(call)
+    task = tasks.start_awaited("uninterrupted-call", call)
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:

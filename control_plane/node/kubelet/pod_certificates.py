@@ -20,6 +20,7 @@ from prometheus_client import Gauge
 
 from control_plane.api import errors, meta, resources, v1
 from control_plane.client import informer, rest
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.certificates import keys, pem
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -193,8 +194,8 @@ class PodCertificates:
 
     async def _ensure_informer_synced(self) -> None:
         if self._task is None:
-            self._task = self._task_group.create_task(
-                self._request_informer.run(), name="watch-podcertificaterequests"
+            self._task = tasks.start_loop(
+                "watch-podcertificaterequests", self._request_informer.run, group=self._task_group
             )
         try:
             async with asyncio.timeout(_SYNC_SECONDS):

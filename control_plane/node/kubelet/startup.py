@@ -18,6 +18,7 @@ import msgspec
 
 from control_plane.client import config as client_config
 from control_plane.component_base.flags import UsageError
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.certificates import tls_bootstrap as certificates
 from control_plane.node.kubelet.cri import client as cri_client
@@ -119,12 +120,6 @@ async def writable_layer_directory(runtime: cri_client.RuntimeClient) -> str:
 
 async def run_until_stopped(work: Coroutine[Any, Any, _T], stop: asyncio.Event) -> _T | None:
     """The result of ``work``, or None when ``stop`` comes first."""
-    task = asyncio.ensure_future(work)
-    waiter = asyncio.ensure_future(stop.wait())
-    try:
-        await asyncio.wait([task, waiter], return_when=asyncio.FIRST_COMPLETED)
-        return task.result() if task.done() else None
-    finally:
-        for pending_task in (task, waiter):
-            pending_task.cancel()
-        await asyncio.gather(task, waiter, return_exceptions=True)
+    task = tasks.start_awaited("startup", work)
+    await tasks.first(task, stop.wait())
+    return None if task.cancelled() else task.result()

@@ -15,6 +15,7 @@ from typing import Final
 
 from control_plane.api import meta, resources, selectors, v1
 from control_plane.client import informer, rest
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.certificates import pem
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -78,7 +79,9 @@ class TrustBundles:
         Raises: VolumeError.
         """
         if self._task is None:
-            self._task = self._task_group.create_task(self._informer.run(), name="watch-clustertrustbundles")
+            self._task = tasks.start_loop(
+                "watch-clustertrustbundles", self._informer.run, group=self._task_group
+            )
         try:
             async with asyncio.timeout(_SYNC_SECONDS):
                 await self._informer.wait_for_sync()

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import cast
 
 from control_plane.component_base.flags import UsageError
+from control_plane.lib import tasks
 from control_plane.services.cluster_dns import limits
 from control_plane.services.cluster_dns.responder import Responder
 
@@ -136,7 +137,7 @@ class DnsServer:
     ) -> None:
         if not self._query_limiter.acquire(addr[0]):
             return
-        task = asyncio.get_running_loop().create_task(self._answer_udp(transport, data, addr))
+        task = tasks.start_job("query", self._answer_udp(transport, data, addr))
         self._query_tasks.add(task)
         task.add_done_callback(self._query_tasks.discard)
 

@@ -11,19 +11,14 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from control_plane.client import rest
-from kubeforge import api_session
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
 from kubeforge.inventory.features.description import Feature
 from kubeforge.operations.upgrade import config_rollout, rollout, waves
-from kubeforge.stages.addons import dns_pods
 from kubeforge.stages.converge import rendered_calls, selection
 from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
 
-REPLACEMENT_SECONDS = 120.0
-"""How long CoreDNS may take to get a ready pod without any progress."""
 Leaving = Mapping[str, list[Feature]]
 """Features by machine."""
 
@@ -58,6 +53,15 @@ def due(inventory: model.Inventory, stops: str, scope: selection.Scope | None = 
     return {name: leaving for name, leaving in by_machine.items() if leaving}
 
 
+def stops_cluster_dns(inventory: model.Inventory, leaving: Leaving) -> bool:
+    """Return whether DNS is affected. What a worker reports about itself does not count."""
+    return any(
+        feature.name == "cluster-dns"
+        for machine in inventory.control_plane
+        for feature in leaving.get(machine.name, ())
+    )
+
+
 def run(
     inventory: model.Inventory, state: states.ClusterState, leaving: Leaving, progress: rollout.Progress
 ) -> model.Inventory:
@@ -66,15 +70,8 @@ def run(
     Raises: errors.ConvergeError, errors.VerifyError, after starting them again in the wave that failed.
     """
     names = sorted({feature.name for items in leaving.values() for feature in items})
-    serves_dns = any(
-        feature.name == "cluster-dns"
-        for machine in inventory.control_plane
-        for feature in leaving.get(machine.name, ())
-    )
-    if serves_dns and inventory.settings.dns.provider == "coredns":
-        api_session.run(state, lambda api: _wait_for_coredns(api, progress), doing="waiting for CoreDNS")
     # An external server may come from an add-on that needs the name of our Service.
-    is_dns_given_up = serves_dns and inventory.settings.dns.provider == "external"
+    is_dns_given_up = stops_cluster_dns(inventory, leaving) and inventory.settings.dns.provider == "external"
     units = {name: [unit for feature in items for unit in feature.units] for name, items in leaving.items()}
     settings = {"step": "apply", "api_port": config_rollout.api_port(inventory)}
 
@@ -109,17 +106,6 @@ def run(
             ),
         )
     return _without(inventory, {name: [feature.name for feature in items] for name, items in leaving.items()})
-
-
-async def _wait_for_coredns(api: rest.Client, progress: rollout.Progress) -> None:
-    wait = api_session.wait_for(
-        api,
-        REPLACEMENT_SECONDS,
-        report=lambda reason: progress("", reason),
-        hint="cluster-dns still serves; correct `dns.image` or remove `dns.provider`, and run kubeforge up",
-    )
-    while problem := await dns_pods.unavailable_reason(api):
-        await wait.sleep(f"CoreDNS cannot replace cluster-dns yet: {problem}")
 
 
 def _without(inventory: model.Inventory, stopped: Mapping[str, Collection[str]]) -> model.Inventory:

@@ -56,6 +56,18 @@ def check(
     return api_session.run(state, find_warnings, doing="add-ons")
 
 
+def wait_until_ready(state: states.ClusterState, progress: stage.Progress) -> None:
+    """Wait until CoreDNS can replace cluster-dns. Raises: errors.VerifyError."""
+    hint = "cluster-dns still serves; correct `dns.image` or remove `dns.provider`, and run kubeforge up"
+
+    async def wait_for_pod(api: rest.Client) -> None:
+        wait = api_session.wait_for(api, _WAIT_SECONDS, report=functools.partial(progress, ""), hint=hint)
+        while problem := await unavailable_reason(api):
+            await wait.sleep(f"CoreDNS cannot replace cluster-dns yet: {problem}")
+
+    api_session.run(state, wait_for_pod, doing="waiting for CoreDNS")
+
+
 async def unavailable_reason(api: rest.Client) -> str:
     """Return why CoreDNS has no ready pod, or an empty string if it has one or is not deployed."""
     deployment = await server_side_apply.get_live_object(api, DEPLOYMENTS, _COREDNS)

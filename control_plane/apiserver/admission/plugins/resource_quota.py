@@ -20,7 +20,7 @@ from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.admission.quota import status, usage
 from control_plane.apiserver.admission.quota.scopes import matches_scopes, scope_matches, scopes_of
-from control_plane.apiserver.storage.interface import Store
+from control_plane.apiserver.storage.interface import NotFound, Store
 from control_plane.component_base import configfile
 
 #: Resources whose usage can change in an update.
@@ -234,7 +234,7 @@ class ResourceQuota(plugin.Plugin):
             return
         try:
             reserved_quota = await store.update(status.PREFIX, namespace, name, add_reservation)
-        except KeyError:
+        except NotFound:
             # The quota was deleted concurrently.
             return
         if len(attributes.context.guards) < _MAX_GUARDS:

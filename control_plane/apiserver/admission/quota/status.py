@@ -22,7 +22,7 @@ from datetime import datetime
 from control_plane.api import errors, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission.quota import scopes, usage
-from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, NotFound, Store
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -252,7 +252,7 @@ class QuotaStatusController:
 
         try:
             await self._store.update(PREFIX, namespace, name, with_updated_status)
-        except KeyError:
+        except NotFound:
             pass  # It was deleted in the meantime.
         except (BackendUnavailable, errors.StatusError) as error:
             log.warning("cannot recount quota %s/%s: %s", namespace, name, error)

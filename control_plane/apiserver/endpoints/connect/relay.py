@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Protocol
 
 from control_plane.apiserver.endpoints.connect import spdy, upstream, websocket
+from control_plane.lib import tasks
 
 CONNECTION_LOST_MESSAGE = "the connection to the kubelet was lost"
 
@@ -34,27 +35,16 @@ async def run_translator(
 
     ``begin`` opens the kubelet's streams, and fails if the kubelet has already disconnected.
     """
-    tasks: list[asyncio.Task[None]] = []
     code, reason = websocket.NORMAL, ""
     try:
         translator = begin()
-        tasks = [
-            asyncio.create_task(translator.forward_from_kubelet(), name="relay-from-kubelet"),
-            asyncio.create_task(translator.forward_from_client(), name="relay-from-client"),
-        ]
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            error = task.exception()
-            if isinstance(error, websocket.ProtocolError):
-                code, reason = error.code, str(error)
-            elif isinstance(error, spdy.ProtocolError):
-                code, reason = websocket.INTERNAL_ERROR, str(error)
-            elif error is not None and not isinstance(error, OSError):
-                raise error
+        with contextlib.suppress(OSError):
+            await tasks.first(translator.forward_from_kubelet(), translator.forward_from_client())
+    except websocket.ProtocolError as error:
+        code, reason = error.code, str(error)
+    except spdy.ProtocolError as error:
+        code, reason = websocket.INTERNAL_ERROR, str(error)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
         source.close()
         await socket.close(code, reason)
         socket.drop()

@@ -10,7 +10,6 @@ Source: KEP-4006; k8s.io/apimachinery/pkg/util/remotecommand, k8s.io/apiserver/p
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import logging
@@ -32,6 +31,7 @@ from control_plane.apiserver.endpoints.connect import (
     upstream,
     websocket,
 )
+from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 
@@ -241,21 +241,12 @@ async def pipe_both_ways(
             with contextlib.suppress(http.Disconnected):  # ``outward`` ends once it has sent the rest
                 await write(data)
 
-    tasks = [
-        asyncio.create_task(copy_to_backend(), name="stream-outward"),
-        asyncio.create_task(copy_to_client(), name="stream-inward"),
-    ]
     try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        with contextlib.suppress(OSError):
+            await tasks.first(copy_to_backend(), copy_to_client())
     finally:
-        for task in tasks:
-            task.cancel()
-        results = await asyncio.gather(*tasks, return_exceptions=True)
         source.close()
         close()
-    for result in results:
-        if isinstance(result, Exception) and not isinstance(result, OSError):
-            raise result
 
 
 class _Translator:

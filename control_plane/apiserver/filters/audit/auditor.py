@@ -21,6 +21,7 @@ from control_plane.apiserver.filters.audit import event as events
 from control_plane.apiserver.filters.audit import policy
 from control_plane.apiserver.filters.audit.backend import Backend, Counters
 from control_plane.apiserver.filters.exchange import Exchange
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -109,9 +110,7 @@ class Auditor:
     def _on_response_started(self, exchange: Exchange, record: Record) -> None:
         status = {"metadata": {}, "code": exchange.request.status}
         emit_call = self._emit_event(exchange, record, policy.STARTED, status)
-        record.response_started_task = asyncio.get_running_loop().create_task(
-            emit_call, name="audit/answer-began"
-        )
+        record.response_started_task = tasks.start_awaited("audit/answer-began", emit_call)
 
     async def on_response_complete(
         self, exchange: Exchange, response: http.Response | None, error: errors.StatusError | None

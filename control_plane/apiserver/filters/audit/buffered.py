@@ -14,6 +14,7 @@ import msgspec
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.filters.audit.backend import Backend, Counters
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -84,13 +85,7 @@ class BufferedBackend:
             and (remaining_seconds := wake_at - self._clock.monotonic()) > 0
         ):
             self._wake_event.clear()
-            wake_task = asyncio.create_task(self._wake_event.wait(), name="audit/full")
-            sleep_task = asyncio.create_task(self._clock.sleep(remaining_seconds), name="audit/wait")
-            try:
-                await asyncio.wait((wake_task, sleep_task), return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                wake_task.cancel()
-                sleep_task.cancel()
+            await tasks.wait_for_event(self._wake_event, remaining_seconds, self._clock)
 
     def _pop_batch(self) -> list[Object]:
         queue = self._event_queue

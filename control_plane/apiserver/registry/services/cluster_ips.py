@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 from control_plane.api import address_reassignment, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver.storage.interface import KeyExists, Store
+from control_plane.apiserver.storage.interface import KeyExists, NotFound, Store
 from control_plane.lib.clock import Clock
 
 PREFIX = "ipaddresses"
@@ -151,7 +151,7 @@ class AddressAllocator:
 
         try:
             await self._store.update(PREFIX, "", str(address), add_holder)
-        except KeyError:
+        except NotFound:
             await self.allocate(address, namespace, name, dry_run=False)
             return True
         return is_new
@@ -201,7 +201,7 @@ class AddressAllocator:
 
         def other_holders(obj: Object) -> list[str]:
             if name not in (holders := _holders(obj, namespace)):
-                raise KeyError(str(address))
+                raise NotFound(str(address))
             return [holder for holder in holders if holder != name]
 
         async def require_sole_holder(obj: Object, revision: int) -> None:
@@ -214,7 +214,7 @@ class AddressAllocator:
                 raise _HoldersChanged
             return _with_holders(obj, others[0])
 
-        with contextlib.suppress(KeyError):  # There is nothing to release.
+        with contextlib.suppress(NotFound):  # There is nothing to release.
             while True:
                 with contextlib.suppress(_HoldersChanged):
                     await self._store.delete(PREFIX, "", str(address), require_sole_holder)

@@ -18,7 +18,7 @@ from control_plane.apiserver.registry.services.cluster_ips import AddressAllocat
 from control_plane.apiserver.registry.services.node_ports import PortAllocator, PortError
 from control_plane.apiserver.registry.validation import service_addresses
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import Store
+from control_plane.apiserver.storage.interface import NotFound, Store
 from control_plane.lib.clock import Clock
 
 #: Endpoints are deleted with their Service.
@@ -107,7 +107,7 @@ class ServiceLifecycle:
             await self._release_address(text, namespace, name)
         await self.port_allocator.release(allocated_node_ports(spec))
         if self.store.peek(ENDPOINTS, namespace, name) is not None:
-            with contextlib.suppress(KeyError):  # The endpoints controller was faster.
+            with contextlib.suppress(NotFound):  # The endpoints controller was faster.
                 await self.store.delete(ENDPOINTS, namespace, name)
 
     # ---- allocation

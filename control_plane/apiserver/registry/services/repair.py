@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.apiserver.registry.services import cluster_ips, lifecycle, node_ports
-from control_plane.apiserver.storage.interface import KeyExists
+from control_plane.apiserver.storage.interface import KeyExists, NotFound
 
 RANGES_PREFIX = node_ports.PREFIX
 DEFAULT_CIDR = "kubernetes"
@@ -74,10 +74,10 @@ class Repairer:
 
         async def set_cidrs(current_cidr: Object | None, revision: int) -> Object:
             if current_cidr is None:
-                raise KeyError(DEFAULT_CIDR)
+                raise NotFound(DEFAULT_CIDR)
             return {**current_cidr, "spec": {**current_cidr["spec"], "cidrs": cidrs}}
 
-        with contextlib.suppress(KeyError):  # It was deleted. The next run recreates it.
+        with contextlib.suppress(NotFound):  # It was deleted. The next run recreates it.
             await self._store.update(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR, set_cidrs)
 
     async def _repair_ports(self, services: Iterable[Object]) -> None:
@@ -121,6 +121,6 @@ class Repairer:
             if is_managed and entry.name not in owners:
                 leaked_addresses.add(entry.name)
         for name in leaked_addresses & self._suspect_addresses:
-            with contextlib.suppress(KeyError):  # It is already deleted.
+            with contextlib.suppress(NotFound):  # It is already deleted.
                 await self._store.delete(cluster_ips.PREFIX, "", name)
         self._suspect_addresses = frozenset(leaked_addresses)

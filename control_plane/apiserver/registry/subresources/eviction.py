@@ -15,7 +15,7 @@ from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry, no_validation
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import Entry
+from control_plane.apiserver.storage.interface import Entry, NotFound
 
 EVICTION = GroupVersionKind("policy", "v1", "Eviction")
 _EVICTION_CONDITION = {
@@ -248,7 +248,7 @@ class EvictionRegistry(BaseRegistry):
             stored_entry = await self._pod_registry.store.update(
                 self._pod_registry.prefix, entry.namespace, entry.name, add_condition
             )
-        except KeyError:
+        except NotFound:
             return revision  # The deletion will report that it is gone.
         return str(stored_entry.revision) if revision and preconditions_met else revision
 
@@ -281,5 +281,5 @@ class EvictionRegistry(BaseRegistry):
         try:
             namespace, name = meta.key_of(pdb)
             await self._pdb_registry.store.update(self._pdb_registry.prefix, namespace, name, decrement_pdb)
-        except KeyError:
+        except NotFound:
             pass  # The PDB was deleted concurrently.

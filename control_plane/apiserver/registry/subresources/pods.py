@@ -13,6 +13,7 @@ from control_plane.apiserver.registry.interface import Reply, Validating
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry
 from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
 from control_plane.apiserver.request import RequestContext
+from control_plane.apiserver.storage.interface import NotFound
 
 BINDING = GroupVersionKind("", "v1", "Binding")
 
@@ -132,7 +133,7 @@ class BindingRegistry(BaseRegistry):
         else:
             try:
                 await store.update(prefix, namespace, name, bind_pod)
-            except KeyError as error:
+            except NotFound as error:
                 raise self._pod_registry.not_found_error(name) from error
         return {**SUCCESS, "code": 201}
 

@@ -27,6 +27,7 @@ import msgspec
 from control_plane.apiserver.storage.encryption import encrypted_object, metrics
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
 from control_plane.component_base import config_reload_metrics
+from control_plane.lib import tasks
 from control_plane.lib.datastore_files import encryption_at_rest
 from control_plane.lib.grpc import messages
 from control_plane.lib.grpc.channel import Channel
@@ -91,12 +92,10 @@ class Plugin:
     async def start(self) -> None:
         """Probes the plugin and starts polling. It is not an error if the plugin is not running yet."""
         await self.probe_health()
-        self._health_poll_task = asyncio.create_task(self._poll_health(), name=f"kms-plugin-{self.name}")
+        self._health_poll_task = tasks.start_loop(f"kms-plugin-{self.name}", self._poll_health)
 
     async def close(self) -> None:
-        if self._health_poll_task is not None:
-            self._health_poll_task.cancel()
-            await asyncio.gather(self._health_poll_task, return_exceptions=True)
+        await tasks.stop(self._health_poll_task)
         await self._channel.close()
 
     async def _poll_health(self) -> None:

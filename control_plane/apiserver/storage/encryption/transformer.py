@@ -15,6 +15,7 @@ from control_plane.api import scheme
 from control_plane.apiserver.storage.encryption import configuration, kms, providers
 from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
+from control_plane.lib import tasks
 from control_plane.lib.datastore_files import encryption_at_rest
 
 log = logging.getLogger(__name__)
@@ -56,15 +57,15 @@ class EncryptionTransformer:
             config_reload_metrics.reload_metrics("encryption").record_active_config(
                 self._encryption_rules.config_digest
             )
-            reload_loop = config_reload.watch_file_changes(
-                self._config_path, self.reload_config, self._config_file_stamp
+            self._reload_task = tasks.start_loop(
+                "encryption-config",
+                lambda: config_reload.watch_file_changes(
+                    self._config_path, self.reload_config, self._config_file_stamp
+                ),
             )
-            self._reload_task = asyncio.create_task(reload_loop, name="encryption-config")
 
     async def close(self) -> None:
-        if self._reload_task is not None:
-            self._reload_task.cancel()
-            await asyncio.gather(self._reload_task, return_exceptions=True)
+        await tasks.stop(self._reload_task)
         await asyncio.gather(*(plugin.close() for plugin in self._encryption_rules.plugins))
 
     # -- values

@@ -16,7 +16,7 @@ import ssl
 from collections.abc import Callable
 
 from control_plane.api import limits
-from control_plane.lib import sockets
+from control_plane.lib import sockets, tasks
 from control_plane.lib.http.core.handshake_queue import HandshakeQueue
 
 log = logging.getLogger(__name__)
@@ -110,7 +110,7 @@ class Acceptor:
                 self._loop.call_later(1.0, self._resume_accepting)
                 return
             connection.setblocking(False)
-            task = self._loop.create_task(self._handshake_connection(connection))
+            task = tasks.start_job("handshake", self._handshake_connection(connection), self._loop)
             self._handshake_tasks[task] = None
             task.add_done_callback(self._on_handshake_done)
             if len(self._handshake_tasks) > PENDING_LIMIT:

@@ -12,7 +12,7 @@ from typing import NoReturn, cast
 import httptools
 
 from control_plane.api import limits
-from control_plane.lib import sockets
+from control_plane.lib import sockets, tasks
 from control_plane.lib.http.core import carrier, framing
 from control_plane.lib.http.core.header_cache import HeaderCache
 from control_plane.lib.http.core.messages import (
@@ -313,7 +313,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _start_request(self, request: Request) -> None:
         self.current_request = request
-        self.handler_task = self._loop.create_task(carrier.run(self, request))
+        self.handler_task = tasks.start_job("request", carrier.run(self, request), self._loop)
 
     def finish(self, request: Request) -> None:
         self.current_request = None

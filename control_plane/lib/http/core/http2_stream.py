@@ -7,6 +7,7 @@ from collections import deque
 from typing import NoReturn, Protocol
 
 from control_plane.api import limits
+from control_plane.lib import tasks
 from control_plane.lib.grpc import frames
 from control_plane.lib.http.core import carrier
 from control_plane.lib.http.core.messages import (
@@ -116,7 +117,7 @@ class Http2Stream:
 
     def start_request(self, request: Request) -> None:
         self.current_request = request
-        self.handler_task = self._connection.loop.create_task(carrier.run(self, request))
+        self.handler_task = tasks.start_job("request", carrier.run(self, request), self._connection.loop)
 
     # -- the body
 

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.component_base import tasks
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.devices import registration, run_options
@@ -123,7 +123,7 @@ class DeviceManager:
             self._device_plugins_dir, self._new_plugin_queue.put_nowait
         )
         async with tasks.IsolatingTaskGroup() as group, registration_loop:
-            group.create_task(self._poll_capacity_changes(), name="lost-device-plugins")
+            tasks.start_loop("lost-device-plugins", self._poll_capacity_changes, self._clock, group)
             while True:
                 name, plugin = await self._new_plugin_queue.get()
                 group.create_task(self._watch_plugin_devices(name, plugin), name=f"device-plugin-{name}")

@@ -18,6 +18,7 @@ from typing import Final, Protocol
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import rest
+from control_plane.lib import tasks
 from control_plane.node.kubelet import metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.node import admission
@@ -201,7 +202,7 @@ class PodManager:
                 rejection = await self._run_async_admission(worker.pod)
                 if rejection is not None:
                     self._reject_pod(worker, rejection)
-            await worker.run()
+            await tasks.run_with_restarts(f"pod-{worker.uid}", worker.run, self._pod_services.clock)
         finally:
             worker.stopped_event.set()
             self._workers.remove(worker.uid)

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import paused_namespaces, rest
+from control_plane.lib import tasks
 from control_plane.lib.backoff import exponential_delay, exponential_delays
 from control_plane.node.kubelet import config_map_and_secret_watches, limits, metrics, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
@@ -185,7 +186,7 @@ class PodWorker:
 
     async def _run_cancellable_step(self, operation: Coroutine[Any, Any, float | None]) -> float | None:
         """Runs a step that ``request_termination`` can cancel. Returns the seconds until the next step."""
-        task = asyncio.ensure_future(operation)
+        task = tasks.start_awaited("pod-step", operation)
         self._wake_event.clear()
         self._step_task = task
         try:
@@ -398,7 +399,10 @@ class PodWorker:
             services.report_warnings(pod, context)
         try:
             return await services.runtime_manager.apply(
-                pod, plan, context, lambda: reports.append(asyncio.ensure_future(report_sandbox()))
+                pod,
+                plan,
+                context,
+                lambda: reports.append(tasks.start_job("report-sandbox", report_sandbox())),
             )
         finally:
             for report in reports:
@@ -428,7 +432,7 @@ class PodWorker:
     async def _report_status_during(self, operation: Coroutine[Any, Any, T]) -> T:
         """Awaits an operation that can be slow. Probes keep running, and their results are published."""
         services, is_syncing = self._pod_services, self.state == PodWorkerState.SYNC_POD
-        task, was_woken = asyncio.ensure_future(operation), False
+        task, was_woken = tasks.start_awaited("pod-operation", operation), False
         wake_task: asyncio.Task[bool] | None = None
         try:
             while not task.done():
@@ -436,7 +440,7 @@ class PodWorker:
                     services.probe_manager.reconcile(
                         self._effective_pod, services.runtime_cache.get(self.uid)
                     )
-                wake_task = asyncio.ensure_future(self._wake_event.wait())
+                wake_task = tasks.start_awaited("pod-wake", self._wake_event.wait())
                 await asyncio.wait([task, wake_task], return_when=asyncio.FIRST_COMPLETED)
                 if wake_task.done():
                     self._wake_event.clear()

@@ -13,12 +13,14 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Literal
 
 import msgspec
 from prometheus_client import Counter
 
 from control_plane.api import meta, v1
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util, variable_expansion
 from control_plane.node.kubelet.cri import state
@@ -136,17 +138,16 @@ class ProbeManager:
                 )
                 if container.get(field) and should_run and (probe_type == READINESS or not ending):
                     desired_probes[probe_type, container_status.id] = (container, container_status)
-        tasks = self._tasks.setdefault(uid, {})
-        for key in [key for key in tasks if key not in desired_probes]:
-            tasks.pop(key).cancel()
+        running = self._tasks.setdefault(uid, {})
+        for key in [key for key in running if key not in desired_probes]:
+            running.pop(key).cancel()
         for key, (container, container_status) in desired_probes.items():
-            if key not in tasks:
+            if key not in running:
                 name = f"probe-{key[0]}-{meta.name_of(pod)}-{container['name']}"
-                tasks[key] = self._task_group.create_task(
-                    self._run_probe_loop(pod, container, container_status, key[0], status), name=name
-                )
+                probe = partial(self._run_probe_loop, pod, container, container_status, key[0], status)
+                running[key] = tasks.start_loop(name, probe, self._clock, self._task_group)
         self._drop_results(uid, {container_status.id for container_status in status.containers})
-        if not tasks:
+        if not running:
             del self._tasks[uid]
 
     def _drop_results(self, uid: str, current_ids: set[str]) -> None:

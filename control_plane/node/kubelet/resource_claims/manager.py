@@ -19,7 +19,7 @@ import msgspec
 from control_plane.api import errors, meta, resource_claims, v1
 from control_plane.api.resources import RESOURCE_CLAIMS, RESOURCE_SLICES
 from control_plane.client import rest
-from control_plane.component_base import tasks
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import metrics, pod_util
@@ -158,18 +158,25 @@ class ClaimManager:
 
     async def run(self) -> None:
         async with tasks.IsolatingTaskGroup() as group:
-            group.create_task(self._expire_health_and_slices(), name="claimed-devices-of-lost-drivers")
+            tasks.start_loop(
+                "claimed-devices-of-lost-drivers", self._expire_health_and_slices, self._clock, group
+            )
             while True:
                 name = await self._health_watch_queue.get()
                 group.create_task(self._watch_health(name), name=f"health-of-{name}")
 
     async def _watch_health(self, name: str) -> None:
         """Follows a driver's health reports until it is unregistered."""
-        try:
+
+        async def follow() -> None:
             while name in self._drivers:
                 if driver := await self._reachable_instance(name):
                     await self._health_by_driver[name].watch_reports(driver.socket)
                 await self._clock.sleep(_CLEANUP_INTERVAL_SECONDS)
+
+        try:
+            while name in self._drivers:  # It can register again just after `follow` has returned.
+                await tasks.run_with_restarts(f"health-of-{name}", follow, self._clock)
         finally:
             del self._health_by_driver[name]
 

@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.component_base import tasks
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import (
     downward_api,

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.component_base import tasks
+from control_plane.lib import tasks
 from control_plane.node.kubelet import offloading, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri

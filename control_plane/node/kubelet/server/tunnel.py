@@ -20,7 +20,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import msgspec
 
 from control_plane.api.errors import StatusError, bad_request
-from control_plane.lib import sockets
+from control_plane.lib import sockets, tasks
 from control_plane.lib.http.core.streams import RawStream
 from control_plane.lib.http.server import REQUEST_TIMEOUT as REQUEST_TIMEOUT
 from control_plane.lib.http.server import Request
@@ -185,7 +185,7 @@ async def _copy_bidirectionally(
                 await client.write(data)
             except OSError:
                 # The client is gone, but its last input may still be on the way to the runtime.
-                await asyncio.wait([tasks[0]])
+                await asyncio.wait([input_task])
                 raise
 
     async def wait_for_idle_timeout() -> None:
@@ -196,19 +196,9 @@ async def _copy_bidirectionally(
 
     if isinstance(client, RawStream):
         client.try_forward = try_forward_input
-    tasks = [
-        asyncio.ensure_future(copy_loop)
-        for copy_loop in (copy_input(), copy_output(), wait_for_idle_timeout())
-    ]
-    try:
-        # Neither protocol half-closes, so the first EOF closes the tunnel.
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+    # Neither protocol half-closes, so the first EOF closes the tunnel.
+    input_task = tasks.start_awaited("tunnel-input", copy_input())
+    await tasks.first(input_task, copy_output(), wait_for_idle_timeout())
 
 
 def parse_exec_options(query: dict[str, list[str]]) -> dict[str, Any]:

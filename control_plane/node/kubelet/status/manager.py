@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, Protocol
 
 from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util
 from control_plane.node.kubelet.status import conditions
@@ -272,7 +273,8 @@ class StatusManager:
             )
 
     async def _sync_until_clean(self, entry: _Entry) -> None:
-        try:
+        async def sync() -> None:
+            entry.needs_sync = True  # An attempt that failed has not sent it.
             while entry.needs_sync:
                 entry.needs_sync = False
                 if not await self._sync_once(entry):
@@ -280,6 +282,10 @@ class StatusManager:
                     await self._clock.sleep(_RETRY_SECONDS)
                 elif not entry.needs_sync:
                     self._resend_if_different(entry)
+
+        try:
+            while entry.needs_sync:  # A change can arrive just after `sync` has returned.
+                await tasks.run_with_restarts(f"status-{meta.name_of(entry.pod)}", sync, self._clock)
         finally:
             entry.task = None
 

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, Generic, TypeVar
 
+from control_plane.lib import tasks
 from control_plane.node.kubelet import offloading
 
 T = TypeVar("T")
@@ -53,7 +54,7 @@ class VolumeOperations(Generic[T]):
         for name, attempt in attempts.items():
             self._next_attempts[name] = attempt
             if name not in self._tasks:
-                self._tasks[name] = asyncio.create_task(self._run_attempts(name), name=f"volume-{name}")
+                self._tasks[name] = tasks.start_job(f"volume-{name}", self._run_attempts(name))
                 started.append(self._tasks[name])
             await pacer.pause_if_due()
         return started

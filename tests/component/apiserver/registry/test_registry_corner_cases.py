@@ -92,3 +92,14 @@ async def test_csr_duration_metrics_count_issued_certificate_once(api: Api, hour
         issued = {"status": {"certificate": certificate}}
         await api.patch("certificatesigningrequests", "r", issued, "", subresource="status", dry_run=dry_run)
     assert counts() == [before[0] + 1, before[1] + honored]
+
+
+async def test_stray_key_error_during_an_update_is_not_reported_as_not_found(api, monkeypatch) -> None:
+    created = await api.create("configmaps", {"metadata": {"name": "stray"}})
+
+    async def update(*arguments, **options):
+        raise KeyError("a bug")
+
+    monkeypatch.setattr(api.store, "update", update)
+    with pytest.raises(KeyError, match="a bug"):
+        await api.put("configmaps", created | {"data": {"a": "b"}})

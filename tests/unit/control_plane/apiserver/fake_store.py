@@ -8,7 +8,15 @@ from typing import Any
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.storage.interface import Entry, Event, Guard, KeyExists, Transform, Validate
+from control_plane.apiserver.storage.interface import (
+    Entry,
+    Event,
+    Guard,
+    KeyExists,
+    NotFound,
+    Transform,
+    Validate,
+)
 
 
 class FakeStore:
@@ -104,7 +112,7 @@ class FakeStore:
     ) -> Entry:
         entry = self.peek(prefix, namespace, name)
         if entry is None and not upsert:
-            raise KeyError(name)
+            raise NotFound(name)
         old = entry.decode() if entry else None
         changed = await transform(entry.decode() if entry else None, entry.revision if entry else 0)
         if entry is not None and changed == old:
@@ -117,7 +125,7 @@ class FakeStore:
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
         entry = self.peek(prefix, namespace, name)
         if entry is None:
-            raise KeyError(name)
+            raise NotFound(name)
         if validate is not None:
             await validate(entry.decode(), entry.revision)
         return self.remove(prefix, namespace, name)

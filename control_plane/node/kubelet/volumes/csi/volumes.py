@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from control_plane.api import meta, quantity, v1
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import offloading, pod_util
 from control_plane.node.kubelet.volumes import file_systems, fs_group
@@ -392,9 +393,7 @@ class CsiVolumes:
     def _start_unstage(self, name: str, volume: _Volume) -> asyncio.Task[None]:
         """Unstages a volume if it is unused. It stays in volumesInUse until then, so nobody has to wait."""
         if volume.unstage_task is None or volume.unstage_task.done():
-            volume.unstage_task = asyncio.create_task(
-                self._unstage_if_unused(name, volume), name=f"unstage-{name}"
-            )
+            volume.unstage_task = tasks.start_job(f"unstage-{name}", self._unstage_if_unused(name, volume))
         return volume.unstage_task
 
     async def _unstage_if_unused(self, name: str, volume: _Volume) -> None:
