@@ -87,6 +87,18 @@ def test_first_worker_does_not_strand_pods_with_local_volumes(cluster: Cluster) 
     assert "effect on workloads" not in run(cluster, "plan")
 
 
+def test_plan_shows_reboots_and_lower_kubelet_limits(cluster: Cluster) -> None:
+    assert "node1 is drained if its OS updates need a reboot" in run(cluster, "plan", "--packages", expect=2)
+    before = cluster.inventory.read_text()
+    edit(cluster, lambda top: top["vars"].update(kubelet={"max_pods": 1}))
+    try:
+        output = run(cluster, "plan", expect=2)
+        assert "lower its allocatable pods" in output and "kubelet restarts on node1, w1" in output
+        assert "Too many pods" in run(cluster, "up", expect=4)
+    finally:
+        cluster.inventory.write_text(before)
+
+
 def test_removal_stops_for_a_pod_that_fits_nowhere_else(cluster: Cluster) -> None:
     pinned = IDLE | {"nodeSelector": {"kubernetes.io/hostname": "w1"}}
     cluster.apply(workload("Deployment", "pinned", pinned), namespace=SHOP)

@@ -186,7 +186,7 @@ def add_pending_objects(
             add_builtin_objects(disruption, builtin_objects.plan_changes(inventory, state))
         if changes_addons:
             add_addons(disruption, addons.plan(configured_addons, state, kept))
-    except (errors.VerifyError, errors.StateError) as error:
+    except errors.KubeforgeError as error:
         disruption.notes.append(
             f"the effect of new labels, taints and objects was not checked: {error.message}"
         )
