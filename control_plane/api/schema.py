@@ -31,6 +31,7 @@ _DATA: Final = Path(__file__).parent / "data"
 DEFINITIONS_FILE: Final = _DATA / "definitions.json.gz"
 #: `{definition: [description, {field: description}]}`
 DESCRIPTIONS_FILE: Final = _DATA / "descriptions.json.gz"
+ENUMS_FILE: Final = _DATA / "enums.json.gz"
 _META: Final = "io.k8s.apimachinery.pkg.apis.meta.v1."
 _EXTENSIONS: Final = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1."
 _AGGREGATOR: Final = "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1."

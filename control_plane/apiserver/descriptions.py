@@ -1,4 +1,4 @@
-"""The descriptions of built-in types and their fields, which only OpenAPI documents need."""
+"""The descriptions and enumerations of built-in types, which only OpenAPI documents need."""
 
 from __future__ import annotations
 
@@ -13,6 +13,13 @@ _decode = msgspec.json.Decoder(tuple[str, dict[str, str]]).decode
 def descriptions_for_definition(definition: str) -> tuple[str, dict[str, str]]:
     """The description of a type, and those of its fields by name."""
     return _decode(_load_encoded_descriptions()[definition])
+
+
+@memo.bounded_cache(1)
+def enums() -> dict[str, dict[str, list[str]]]:
+    """The possible values of a field, or of its items, by definition and field."""
+    data = gzip_codec.decompress(schema.ENUMS_FILE.read_bytes())
+    return msgspec.json.decode(data, type=dict[str, dict[str, list[str]]])
 
 
 @memo.bounded_cache(1)

@@ -261,7 +261,8 @@ def _v2_definitions(build: Callable[[], Mapping[str, meta.Object]]) -> meta.Obje
 
 @cache
 def _source_digest() -> bytes:
-    return hashlib.sha512(_VERSION.encode() + schema.DEFINITIONS_FILE.read_bytes()).digest()
+    sources = schema.DEFINITIONS_FILE.read_bytes() + schema.ENUMS_FILE.read_bytes()
+    return hashlib.sha512(_VERSION.encode() + sources).digest()
 
 
 def _referenced_names(content: Any, prefix: str) -> Iterable[str]:
@@ -287,10 +288,21 @@ def _described_schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Obje
         )
         for name in names
     }
+    for name in schemas.keys() & descriptions.enums().keys():
+        properties = schemas[name]["properties"]
+        for field, values in descriptions.enums()[name].items():
+            properties[field] = _with_enum(properties[field], values)
     if _INT_OR_STRING in schemas:
         # Clients recognize the type by this format, which the source of our definitions omits.
         schemas[_INT_OR_STRING]["format"] = "int-or-string"
     return schemas
+
+
+def _with_enum(field: meta.Object, values: list[str]) -> meta.Object:
+    for key in ("items", "additionalProperties"):
+        if key in field:
+            return {**field, key: _with_enum(field[key], values)}
+    return {**field, "enum": values}
 
 
 def _describe_schema(

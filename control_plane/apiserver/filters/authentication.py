@@ -28,7 +28,8 @@ _COMMON_HEADERS = ("host", "accept", "accept-encoding", "user-agent", "content-t
 class Authenticate:
     """Authenticates the request and removes its credentials.
 
-    ``private_headers`` holds the prefixes of headers that only authentication may read.
+    ``private_headers`` holds the prefixes of headers that only authentication may read. HTTP/2 is cheap to
+    abuse, so a client without credentials needs a new connection after each request.
 
     Raises: StatusError 401.
     """
@@ -63,11 +64,14 @@ class Authenticate:
         try:
             user = await self._authenticator.authenticate(credentials)
         except errors.StatusError as error:
+            request.connection.stop_multiplexing()
             self._result_metrics.observe("error", time.perf_counter() - start_time)
             self._rejections.record(
                 str(error.__cause__ or error), token=_sent_token(credentials), address=request.remote_address
             )
             raise
+        if user is None or user.name == "system:anonymous" or "system:unauthenticated" in user.groups:
+            request.connection.stop_multiplexing()
         if user is None:
             self._result_metrics.observe("failure", time.perf_counter() - start_time)
             raise errors.unauthorized()

@@ -25,7 +25,6 @@ _NO_PEER_PROXY_REASON: Final = "all API servers of a cluster serve the same reso
 _UNSUPPORTED_FEATURES: Final = frozenset(
     (
         "ConcurrentWatchObjectDecode",
-        "UnauthenticatedHTTP2DOSMitigation",
         "UnknownVersionInteroperabilityProxy",
     )
 )

@@ -459,3 +459,11 @@ def test_kubectl_explains_applies_and_scales_custom_resources(run: Run, namespac
     assert "spec.size in body should be greater than or equal to 1" in rejected
     run("delete", "crd", f"gadgets.{group}", "--timeout=20s")
     assert "the server doesn't have a resource type" in run("get", f"gadgets.{group}", check=False)
+
+
+def test_explain_lists_the_values_of_an_enumeration(apiserver: RunningServer) -> None:
+    explanation = apiserver.kubectl("explain", "pod.spec.restartPolicy")
+    assert explanation.split("ENUM:")[1].split()[:3] == ["Always", "Never", "OnFailure"]
+    definitions = apiserver.admin.get("/openapi/v2").json["definitions"]
+    modes = definitions["io.k8s.api.core.v1.PersistentVolumeClaimSpec"]["properties"]["accessModes"]
+    assert "ReadWriteOncePod" in modes["items"]["enum"] and "enum" not in modes

@@ -395,6 +395,9 @@ class HttpConnection(asyncio.Protocol):
 
     # -- reading and writing
 
+    def stop_multiplexing(self) -> None:
+        """HTTP/1.1 has one request at a time anyway."""
+
     def send_continue(self) -> None:
         self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 

@@ -56,6 +56,8 @@ class Multiplexer(Protocol):
 
     def reset_stream(self, stream: Http2Stream, code: int) -> None: ...
 
+    def close(self) -> None: ...
+
 
 class Http2Stream:
     """Implements ``request.Carrier`` with per-stream buffering and flow control."""
@@ -137,6 +139,9 @@ class Http2Stream:
             else:  # Padding also uses up the window, which the reader of the body opens again.
                 self.current_request.wake_reader()
         return True
+
+    def stop_multiplexing(self) -> None:
+        self._connection.close()
 
     def send_continue(self) -> None:
         self._connection.send_headers(self.stream_id, ((":status", "100"),), end=False)

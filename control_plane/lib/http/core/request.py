@@ -85,6 +85,9 @@ class Carrier(TimeoutChecked, Channel, Protocol):
     def send_continue(self) -> None:
         """Sends ``100 Continue``."""
 
+    def stop_multiplexing(self) -> None:
+        """Refuses further streams on an HTTP/2 connection, and closes it once the open ones have ended."""
+
     def start_stream(self, request: Request, status: int, content_type: str, headers: Pairs) -> Stream: ...
 
     def hijack(self, request: Request, head: bytes) -> RawStream: ...

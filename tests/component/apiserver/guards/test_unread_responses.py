@@ -75,11 +75,18 @@ def test_pipelined_requests_wait_until_earlier_responses_are_read(server: Runnin
 
 
 def test_anonymous_connections_share_one_budget_and_health_checks_still_pass(server: RunningServer) -> None:
+    binding = {
+        "metadata": {"name": "anonymous"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "system:anonymous"}],
+    }
+    bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings"
+    assert server.admin.post(bindings, binding).status == 201
     before, anonymous = peak_mib(server), server.anonymous
+    eventually(lambda: anonymous.get(f"{MAPS}/m").status == 200, "the binding to apply")
     with contextlib.ExitStack() as stack:
         for _ in range(130):
-            # The 403 repeats the path, which HPACK sends only once.
-            request_without_window(connect(stack, anonymous, "h2"), ["/" + "\\" * 3000] * 100)
+            request_without_window(connect(stack, server.anonymous, "h2"), [f"{MAPS}/m?pretty=true"] * 2)
         let_server_work(server)
         assert "Unidentified clients left" in server.log
         assert peak_mib(server) - before < 128

@@ -44,6 +44,7 @@ class ExpiredTokens:
 async def test_api_server_logs_the_reason_and_the_address(caplog, headers):
     authenticate = Authenticate(UnionAuthenticator([], [ExpiredTokens()], anonymous=False, api_audiences=()))
     http_request = SimpleNamespace(headers=headers, repeated={}, certificate=None, remote_address="192.0.2.7")
+    http_request.connection = SimpleNamespace(stop_multiplexing=lambda: None)
     info = request.RequestInfo(is_resource_request=False, path="/", verb="get")
     with pytest.raises(errors.StatusError, match=r"^Unauthorized$"):
         await authenticate(Exchange(http_request, info, {}, False))

@@ -86,7 +86,7 @@ def _empty_value_paths(value: object, path: tuple[str, ...] = ()) -> list[tuple[
         for child in value:
             paths += _empty_value_paths(child, path)
         return paths
-    return [path] if value == "" and path[-1] != "group" else []
+    return [path] if value == "" and path[-1] not in ("group", "enum") else []
 
 
 def test_openapi_documents_have_no_empty_values_that_go_clients_drop() -> None:
