@@ -136,18 +136,25 @@ class LeaderElector:
         self._record_event("became leader")
 
     async def _renew_until_lost(self) -> None:
-        renewed_at = self._clock.monotonic()
         while True:
             await self._clock.sleep(self._config.retry_period)
-            if await self._try_acquire_or_renew(deadline=renewed_at + self._config.renew_deadline):
-                renewed_at = self._clock.monotonic()
-            elif self.leader_identity != self._config.identity or (
-                self._clock.monotonic() - renewed_at
-                >= self._config.renew_deadline - self._config.retry_period
-            ):
+            if not await self._renew():
                 self._set_leader(False)
                 self._record_event("stopped leading")
                 raise LostLeadership(f"leader election lost: {self._config.name}")
+
+    async def _renew(self) -> bool:
+        """Tries until the renew deadline, which starts with the first attempt, or another leader is seen."""
+        deadline = min(self._clock.monotonic() + self._config.renew_deadline, self._expires_at)
+        while not await self._try_acquire_or_renew(deadline):
+            if self.leader_identity != self._config.identity:
+                return False
+            await self._clock.sleep(
+                max(0.0, min(self._config.retry_period, deadline - self._clock.monotonic()))
+            )
+            if self._clock.monotonic() >= deadline:
+                return False
+        return True
 
     async def _try_acquire_or_renew(self, deadline: float | None = None) -> bool:
         """One attempt to acquire or renew; False for held by another or unreachable."""

@@ -56,6 +56,8 @@ def _resource_hints(
     """Computes one resource's hints. Each device is given as its NUMA node mask."""
     if len(reused_masks) + len(free_masks) < count:
         return []
+    # The number of masks doubles with each node, and one without such devices adds nothing.
+    nodes = [node for node in nodes if any(device >> node & 1 for device in all_masks)]
     min_nodes, candidates = len(nodes), []
     for mask in iter_numa_masks(nodes):
         if sum(bool(device & mask) for device in all_masks) >= count:

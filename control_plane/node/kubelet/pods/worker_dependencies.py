@@ -170,7 +170,8 @@ class PodServices:
             self.record_event(pod, "Warning", failure.event_reason, str(failure), "")
         # These follow the volumes, so that their failure does not let a running pod's tokens expire.
         try:
-            await self.claim_manager.prepare(pod)
+            sandboxes = self.runtime_cache.get(uid).sandboxes
+            await self.claim_manager.prepare(pod, has_sandbox=any(sandbox.ready for sandbox in sandboxes))
         except ClaimError as error:
             text = f"Failed to prepare dynamic resources: {error}"
             raise SyncFailed("FailedPrepareDynamicResources", text) from error

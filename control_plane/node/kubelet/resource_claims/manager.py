@@ -226,17 +226,19 @@ class ClaimManager:
 
     # ---- pods
 
-    async def prepare(self, pod: v1.Pod) -> None:
+    async def prepare(self, pod: v1.Pod, *, has_sandbox: bool = False) -> None:
         """Prepares all of a pod's ResourceClaims.
+
+        A running sandbox shows that the machine has not rebooted, so the checkpoint is still right.
 
         Raises: ClaimError.
         """
         if not resource_claims.pod_claim_entries(pod) and not resource_claims.extended_claim_name(pod):
             return
         with metrics.measure_dra_operation("PrepareResources"):
-            await self._prepare_claims(pod)
+            await self._prepare_claims(pod, has_sandbox)
 
-    async def _prepare_claims(self, pod: v1.Pod) -> None:
+    async def _prepare_claims(self, pod: v1.Pod, has_sandbox: bool) -> None:
         extended_claim = resource_claims.extended_claim_name(pod)
         extended_entries: list[v1.PodResourceClaim] = (
             [{"name": _EXTENDED_RESOURCE_ENTRY, "resourceClaimName": extended_claim}]
@@ -245,7 +247,9 @@ class ClaimManager:
         )
         for entry in (*(pod_util.spec_of(pod).get("resourceClaims") or ()), *extended_entries):
             prepared_entries = (
-                self._claims[uid].entries.get(meta.uid_of(pod), ()) for uid in self._confirmed_claim_uids
+                claim.entries.get(meta.uid_of(pod), ())
+                for uid, claim in self._claims.items()
+                if uid in self._confirmed_claim_uids or (has_sandbox and claim.devices is not None)
             )
             if not any(entry["name"] in names for names in prepared_entries):
                 await self._prepare_entry(pod, entry)

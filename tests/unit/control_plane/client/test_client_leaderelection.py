@@ -108,12 +108,30 @@ async def test_leader_that_cannot_renew_lease_stops_before_lease_expires(
         raise unavailable_error()
 
     server.fail = raise_unavailable
-    await clock.advance(6)
+    # The first attempt is due at 2 s, and may be repeated for the renew deadline of 10 s.
+    await clock.advance(10.5)
     assert first.working
-    await clock.advance(5)
+    await clock.advance(1)
     assert not first.working
     with pytest.raises(LostLeadership):
         await first.task
+
+
+async def test_leader_outlasts_an_outage_that_ends_within_the_renew_deadline(
+    server: FakeServer, clock: FakeClock
+) -> None:
+    first, works = Candidate(server, clock, "a"), server.fail
+
+    def raise_unavailable(_: str) -> None:
+        raise unavailable_error()
+
+    await clock.advance(0.5)
+    server.fail = raise_unavailable
+    await clock.advance(9)
+    server.fail = works
+    await clock.advance(60)
+    assert first.working
+    await first.stop()
 
 
 async def test_leader_stops_immediately_when_lease_is_taken_over(

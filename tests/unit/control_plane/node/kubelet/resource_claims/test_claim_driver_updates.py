@@ -109,6 +109,17 @@ async def test_resource_claim_is_prepared_again_after_kubelet_restart(node: Any,
     assert node.new.calls == [("prepare", "c")] * 2
 
 
+async def test_pod_with_a_sandbox_needs_no_driver_after_kubelet_restart(node: Any, tmp_path: Path) -> None:
+    before = claim_manager(tmp_path)
+    await before.register(NAME, str(node.new._socket), ["v1.DRAPlugin"])
+    await before.prepare(POD)
+    await before.forget(NAME)
+    after = claim_manager(tmp_path)
+    await after.prepare(POD, has_sandbox=True)
+    with pytest.raises(ClaimError, match="is not registered"):
+        await after.prepare(POD)  # A reboot has removed the sandbox, and perhaps what the driver set up.
+
+
 async def test_recreated_resource_claim_waits_until_predecessor_is_unprepared(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
