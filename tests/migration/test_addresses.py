@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.cluster import eventually, run
+from tests.e2e.cluster import eventually
 from tests.migration import hostile_workloads
 from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
-from tests.support import short_periods
 
 
 @pytest.fixture(scope="module")
@@ -66,10 +65,15 @@ def test_backup_from_before_the_move_is_restored(site: LoadedCluster) -> None:
     assert list((cluster.state / "backups").glob("after-migration-*.db"))
     before = max((cluster.state / "backups").glob("before-migration-*.db"))
     cluster.kubeforge("restore", str(before), "--yes", seconds=900)
-    addresses = {item["spec"]["clusterIP"] for item in cluster.get("services", "-A")["items"]}
-    assert addresses == {item["metadata"]["name"] for item in cluster.get("ipaddresses")["items"]}
     network = ipaddress.ip_network(site.settings["service_cidr"])
-    assert all(ipaddress.ip_address(address) in network for address in addresses)
+
+    def are_allocated_in_range() -> bool:
+        addresses = {item["spec"]["clusterIP"] for item in cluster.get("services", "-A")["items"]}
+        allocated = {item["metadata"]["name"] for item in cluster.get("ipaddresses")["items"]}
+        return addresses == allocated and all(ipaddress.ip_address(text) in network for text in addresses)
+
+    # The Services of the final check may still be terminating.
+    eventually(are_allocated_in_range, seconds=60, what="an IPAddress for each Service")
     request = ("-n", NAMESPACE, "exec", "db-0", "--", "/bin/wget", "-q", "-T", "2", "-O", "-", "http://web/")
     eventually(lambda: cluster.try_kubectl(*request).returncode == 0, seconds=300, what="the Service web")
     cluster.kubectl("delete", "namespace", hostile_workloads.NAMESPACE, seconds=300)
@@ -87,11 +91,7 @@ def test_move_applies_add_ons_first_and_stops_at_rejected_replacements(
         cluster.get("configmap", "marker", namespace="default")
         site.up_killed_at("replacing the ServiceCIDR", FLAG)
         cluster.kubectl("label", "namespace", tenant, "pod-security.kubernetes.io/enforce=restricted")
-        impatient = short_periods.command(
-            "kubeforge", {"kubeforge.operations.migration.pod_restarts.STALL_SECONDS": 45}
-        )
-        result = run(*impatient, "up", "-i", cluster.inventory, FLAG, seconds=900, expect=None)
-        print(result.stdout, result.stderr)
+        result = cluster.kubeforge("up", FLAG, seconds=1200, expect=None)
         assert result.returncode and "shop" in result.stderr and hostile_workloads.ready_replicas(cluster)
         cluster.kubectl("label", "namespace", tenant, "pod-security.kubernetes.io/enforce-")
         site.up(FLAG)

@@ -59,7 +59,8 @@ def adapt(objects: Mapping[str, Object], ranges: Ranges) -> tuple[dict[str, Obje
             if aliases.is_alias(alias) and (not ranges.keeps_old_ips or _owner_key(alias) in moving):
                 changes |= dict.fromkeys([key, *_address_keys(services.pop(key)["spec"])])
     used = {address for service in services.values() for address in cluster_ips(service["spec"])}
-    for key, service in moving.items():
+    # In the order of the change itself, which decides if a Service cannot keep its position.
+    for key, service in sorted(moving.items()):
         name, spec = meta.key_of(service), service["spec"]
         addresses = target.new_ips(name, spec, used)
         used |= set(addresses)

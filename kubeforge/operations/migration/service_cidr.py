@@ -314,7 +314,6 @@ def _replace_pods(run: interface.Run) -> None:
             lambda pod: is_old(pod) and bool(meta.controller_of(pod)),
             run.reporter.step,
             downtime=run.downtime,
-            stall_seconds=pod_restarts.STALL_SECONDS,
         )
         # These were created or scheduled after the change had started. An eviction would lose them.
         pods = (await api.list(PODS)).items

@@ -77,6 +77,12 @@ def test_services_of_an_earlier_backup_get_addresses_in_the_present_range(tmp_pa
     assert changes["/registry/servicecidrs/kubernetes"] is changes["/registry/ipaddresses/10.96.0.77"] is None
 
 
+def test_services_beyond_a_smaller_range_are_moved_in_the_order_of_their_names(tmp_path) -> None:
+    beyond = (service("default/b", "10.96.200.1"), service("default/a", "10.96.200.2"))
+    moved = addresses(adapt(tmp_path, (*SERVICES, *beyond), service_cidr=NEW))
+    assert (moved["default/a"], moved["default/b"]) == ("172.20.15.254", "172.20.15.253")
+
+
 def test_backup_with_the_present_range_is_not_changed(tmp_path) -> None:
     assert adapt(tmp_path, SERVICES) == {}
 
