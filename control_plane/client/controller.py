@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Generic
 
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
+from control_plane.client.own_writes import OwnWrites
 from control_plane.client.rest import Unavailable
 from control_plane.client.workqueue import Key, ShutDown, WorkQueue
 from control_plane.lib.clock import Clock, RealClock
@@ -40,6 +41,7 @@ class Controller(Generic[Key]):
         self._reconcile = reconcile
         self._worker_count = workers
         self.queue: WorkQueue[Key] = queue or WorkQueue(clock or RealClock(), name=name)
+        self.own_writes: OwnWrites[Key] = OwnWrites(self.queue, clock or RealClock())
 
     def enqueue(self, key: Key) -> None:
         self.queue.add(key)
@@ -71,8 +73,11 @@ class Controller(Generic[Key]):
 
     async def process(self, key: Key) -> None:
         """Reconciles one key. A failure is logged and retried, and never stops the worker."""
+        if self.own_writes.postpone_if_stale(key):
+            return
         try:
-            requeue_after = await self._reconcile(key)
+            with self.own_writes.recording(key):
+                requeue_after = await self._reconcile(key)
         except (StatusError, Unavailable, TimeoutError) as error:
             if is_conflict(error) or is_not_found(error):
                 # The cache is stale. The retry will see the update or deletion.

@@ -14,7 +14,7 @@ import contextlib
 import logging
 import random
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Generic, NamedTuple
 
 from control_plane.api.errors import StatusError, is_gone, is_not_found
@@ -42,6 +42,7 @@ _OPTIONAL_RESOURCES = frozenset(
 #: A watch that closes within this many seconds without any event counts as failed.
 _SHORT_WATCH_SECONDS = 1.0
 _PAGE_SIZE = 500
+_UNLISTABLE_SECONDS = 30.0
 
 IndexFunction = Callable[[ObjectT], Iterable[str]]
 Transform = Callable[[Any], Any]
@@ -94,6 +95,13 @@ class Lister(Generic[ObjectT]):
 
     def get_by_key(self, key: ObjectKey) -> ObjectT | None:
         return self._objects.get(key)
+
+    def latest(self, obj: ObjectT) -> ObjectT:
+        """Returns the cached version of the same object if it is newer, and never a recreated object."""
+        cached_obj = self._objects.get(key_of(obj))
+        if cached_obj is None or uid_of(cached_obj) != uid_of(obj):
+            return obj
+        return obj if _is_newer(resource_version_of(obj), resource_version_of(cached_obj)) else cached_obj
 
     def list(self, namespace: str = "") -> builtins.list[ObjectT]:
         if namespace:
@@ -189,6 +197,9 @@ class Informer(Generic[ObjectT]):
         self._may_be_stale = False
         self._is_served = True
         self._resource_version = ""
+        self._progress_callbacks: list[Callable[[ObjectKey | None], None]] = []
+        #: The number of lists that have started, and which of them was the last to finish.
+        self.started_lists = self.finished_list = 0
         INFORMERS.add(self)
 
     def add_handler(
@@ -208,8 +219,28 @@ class Informer(Generic[ObjectT]):
         """One callback for add, update (the new object) and delete (the last state)."""
         self.add_handler(on_add=callback, on_update=lambda _, new: callback(new), on_delete=callback)
 
+    def on_progress(self, callback: Callable[[ObjectKey | None], None]) -> None:
+        """Calls back with an object's key after its event, and with None after a list.
+
+        Unlike a handler, it runs after ``resource_version`` has moved, and also if the cache is unchanged.
+        """
+        self._progress_callbacks.append(callback)
+
     def add_index(self, name: str, function: IndexFunction[ObjectT]) -> None:
         self.lister.add_index(name, function)
+
+    @property
+    def is_filtered(self) -> bool:
+        return bool(
+            self._namespace or self._label_selector or self._field_selector or self._skip_routine_updates
+        )
+
+    def has_seen(self, key: ObjectKey, version: str) -> bool:
+        """Whether the cache reflects this version of an object, or a later one."""
+        cached_version = resource_version_of(self.lister.get_by_key(key) or {})
+        return not version or any(
+            known and not _is_newer(version, known) for known in (self._resource_version, cached_version)
+        )
 
     @property
     def has_synced(self) -> bool:
@@ -279,6 +310,7 @@ class Informer(Generic[ObjectT]):
             failures += 1
 
     async def _relist(self) -> None:
+        self.started_lists += 1
         seen: set[ObjectKey] = set()
         continue_token = ""
         # The list is newer than these, even if a restore of etcd has lowered their resourceVersions.
@@ -305,6 +337,12 @@ class Informer(Generic[ObjectT]):
         self._resource_version = page.resource_version
         self._is_served = True
         self._synced_event.set()
+        self.finished_list = self.started_lists
+        self._report_progress(None)
+
+    def _report_progress(self, key: ObjectKey | None) -> None:
+        for callback in self._progress_callbacks:
+            callback(key)
 
     def _apply_event(self, event_type: str, obj: Any) -> None:
         if event_type != "BOOKMARK":
@@ -315,15 +353,18 @@ class Informer(Generic[ObjectT]):
             elif cached_obj is None or uid_of(cached_obj) == uid_of(obj):
                 self._remove_and_notify(key_of(obj), obj)
         self._resource_version = resource_version_of(obj)
+        if self._progress_callbacks and event_type != "BOOKMARK":
+            self._report_progress(key_of(obj))
 
     def cache_own_write(self, obj: ObjectT) -> None:
         """Caches the result of our own write before the watch delivers it.
 
         A version that the watch has already passed is ignored, because the object may have been deleted
-        since.
+        since, and so is any version during a relist. This only saves time: ``own_writes`` is the guarantee.
         """
         if _is_newer(resource_version_of(obj), self._resource_version):
             self._store_and_notify(self._transform({**obj, "metadata": dict(obj["metadata"])}))
+            self._report_progress(key_of(obj))
 
     def _store_and_notify(self, obj: ObjectT, outdated_version: str | None = None) -> None:
         if paused_namespaces.reasons:
@@ -367,6 +408,20 @@ class Informer(Generic[ObjectT]):
 def _is_newer(version: str, baseline_version: str) -> bool:
     """Resource versions are comparable as numbers. Source: KEP-5504."""
     return version.isdigit() and baseline_version.isdigit() and int(version) > int(baseline_version)
+
+
+async def wait_for_listable(informers: Sequence[Informer[Any]], clock: Clock) -> None:
+    """Waits for the informers to sync, except for those whose lists still fail after 30 seconds.
+
+    One object that cannot be decrypted or converted fails every list of its resource.
+    """
+    deadline = clock.monotonic() + _UNLISTABLE_SECONDS
+    for informer in informers:
+        while not informer.has_synced:
+            if informer.may_be_stale and clock.monotonic() >= deadline:
+                log.warning("%s cannot be listed, starting without them", informer.resource.resource)
+                break
+            await tasks.first(informer.wait_for_sync(), clock.sleep(1.0))
 
 
 class SharedInformerFactory:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object
+from control_plane.api.meta import Object, ObjectKey, is_deleting, metadata, resource_version_of, uid_of
+from control_plane.api.resources import GroupVersionResource
 
 T = TypeVar("T")
 
@@ -30,6 +31,31 @@ class WatchEvent(msgspec.Struct, frozen=True):
 
     type: str
     object: Object
+
+
+class Write(NamedTuple):
+    """A successful write. One that removes its object has ``removed_uid``, and may lack its own version."""
+
+    resource: GroupVersionResource
+    key: ObjectKey
+    resource_version: str
+    removed_uid: str = ""
+
+
+def write_from_response(
+    resource: GroupVersionResource, key: ObjectKey, response: Object, *, is_deletion: bool = False
+) -> Write:
+    """Describes a write by its response, which for a deletion is the object or a Status."""
+    if response.get("kind") == "Status":
+        return Write(resource, key, "", str((response.get("details") or {}).get("uid") or ""))
+    is_removed = is_deletion
+    if is_deleting(response):
+        meta = metadata(response)
+        finalizers = meta.get("finalizers") or (
+            resource.kind == "Namespace" and (response.get("spec") or {}).get("finalizers")
+        )
+        is_removed = not finalizers and not meta.get("deletionGracePeriodSeconds")
+    return Write(resource, key, resource_version_of(response), uid_of(response) if is_removed else "")
 
 
 class _List(msgspec.Struct, frozen=True):

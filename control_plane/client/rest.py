@@ -14,13 +14,14 @@ import contextlib
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any, Literal, Protocol, cast
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, ObjectT, name_of, namespace_of
+from control_plane.api.meta import Object, ObjectKey, ObjectT, key_of, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import responses, streams
 from control_plane.client.config import ClientConfig
@@ -59,6 +60,9 @@ Observer = Callable[[str, str, str, float | None], None]
 
 observers: list[Observer] = []
 """Called after each request. Components register their metrics here, and the CLI does not."""
+
+write_observer: ContextVar[Callable[[responses.Write], None] | None] = ContextVar("writes", default=None)
+"""Called after each successful write of the current task. See ``own_writes``."""
 
 
 class TokenSource(Protocol):
@@ -331,7 +335,10 @@ class Client:
         path = resource.path(namespace or namespace_of(obj), name, subresource)
         if not subresource:  # Custom resources require apiVersion and kind.
             obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
-        return await self._request_json("POST", path, params, obj)
+        response: ObjectT = await self._request_json("POST", path, params, obj)
+        if not subresource:
+            _report_write(resource, response, params)
+        return response
 
     async def update(
         self,
@@ -343,7 +350,9 @@ class Client:
         params: Parameters | None = None,
     ) -> ObjectT:
         path = resource.path(namespace or namespace_of(obj), name_of(obj), subresource)
-        return await self._request_json("PUT", path, params, obj)
+        response: ObjectT = await self._request_json("PUT", path, params, obj)
+        _report_write(resource, response, params)
+        return response
 
     async def update_status(self, resource: GroupVersionResource, obj: Mapping[str, Any]) -> ObjectT:
         return await self.update(resource, obj, subresource="status")
@@ -360,13 +369,23 @@ class Client:
         field_manager: str = "",
         force: bool = False,
     ) -> ObjectT:
+        """Raises: StatusError, with code 409 if the patch has the UID of an object that has been replaced."""
         params: dict[str, str] = {}
         if field_manager:
             params["fieldManager"] = field_manager
         if force:
             params["force"] = "true"
         path = resource.path(namespace, name, subresource)
-        return await self._request_json("PATCH", path, params, patch, patch_type)
+        try:
+            response: ObjectT = await self._request_json("PATCH", path, params, patch, patch_type)
+        except StatusError as error:
+            # Updates and deletions report another UID as a conflict, but patches as an invalid change.
+            causes = error.details.get("causes") or ()
+            if error.code == 422 and any(cause.get("field") == "metadata.uid" for cause in causes):
+                raise StatusError(409, "Conflict", error.message) from error
+            raise
+        _report_write(resource, response)
+        return response
 
     async def delete(
         self,
@@ -389,7 +408,11 @@ class Client:
         }
         if preconditions:
             options["preconditions"] = preconditions
-        return await self._request_json("DELETE", resource.path(namespace, name), None, options)
+        response: Object = await self._request_json("DELETE", resource.path(namespace, name), None, options)
+        if observe := write_observer.get():
+            key = ObjectKey(namespace if resource.namespaced else "", name)
+            observe(responses.write_from_response(resource, key, response, is_deletion=True))
+        return response
 
     async def delete_collection(
         self,
@@ -466,6 +489,13 @@ class Client:
                         yield event
         except (OSError, msgspec.DecodeError) as error:
             raise Unavailable(f"watch {path}: {type(error).__name__}: {error}") from error
+
+
+def _report_write(
+    resource: GroupVersionResource, response: Mapping[str, Any], params: Parameters | None = None
+) -> None:
+    if (observe := write_observer.get()) and "dryRun" not in (params or ()):
+        observe(responses.write_from_response(resource, key_of(response), dict(response)))
 
 
 async def _read_body(chunks: AsyncIterator[bytes], deadline: asyncio.Timeout) -> bytes:

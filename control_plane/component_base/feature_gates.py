@@ -110,10 +110,8 @@ NOT_IMPLEMENTED: Final = _parse_gate_names(
     """
 AggregatedDiscoveryRemoveBetaType ClientsAllowCARotation EtcdRangeStream
 ExtendWebSocketsToKubelet ExternalServiceAccountTokenSigner NFTablesNetlink
-SizeBasedListCostEstimate StaleControllerConsistencyDaemonSet StaleControllerConsistencyHPA
-StaleControllerConsistencyJob StaleControllerConsistencyReplicaSet StaleControllerConsistencyStatefulSet
-StructuredAuthenticationConfigurationEgressSelector WatchListClient WatchListCompression WinDSR WinOverlay
-WindowsGracefulNodeShutdown
+SizeBasedListCostEstimate StructuredAuthenticationConfigurationEgressSelector WatchListClient
+WatchListCompression WinDSR WinOverlay WindowsGracefulNodeShutdown
     """
 )
 #: Removed gates that older units still set.

@@ -24,19 +24,25 @@ class _Expected(msgspec.Struct):
     creations: int
     deletions: set[str]
     at: float
+    owner_uid: str
 
 
 class Expectations(Generic[Key]):
-    """For each owner, the number of pending creations and the UIDs of pending deletions."""
+    """For each owner, the number of pending creations and the UIDs of pending deletions.
+
+    An owner with another ``owner_uid`` starts afresh, because it never observes the pods of the old one.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._expectations_by_owner: dict[Key, _Expected] = {}
 
-    def expect(self, key: Key, creations: int = 0, deletions: Iterable[str] = ()) -> None:
-        expectation = self._expectations_by_owner.get(key)
-        if expectation is None or self._clock.monotonic() - expectation.at > _EXPIRY:
-            expectation = _Expected(0, set(), 0.0)
+    def expect(
+        self, key: Key, creations: int = 0, deletions: Iterable[str] = (), *, owner_uid: str = ""
+    ) -> None:
+        expectation = self._current(key, owner_uid)
+        if expectation is None:
+            expectation = _Expected(0, set(), 0.0, owner_uid)
             self._expectations_by_owner[key] = expectation
         expectation.creations += creations
         expectation.deletions.update(deletions)
@@ -53,11 +59,15 @@ class Expectations(Generic[Key]):
         if expectation is not None:
             expectation.deletions.discard(uid)
 
-    def is_satisfied(self, key: Key) -> bool:
+    def is_satisfied(self, key: Key, owner_uid: str = "") -> bool:
+        expectation = self._current(key, owner_uid)
+        return expectation is None or (expectation.creations <= 0 and not expectation.deletions)
+
+    def _current(self, key: Key, owner_uid: str) -> _Expected | None:
         expectation = self._expectations_by_owner.get(key)
-        if expectation is None or (expectation.creations <= 0 and not expectation.deletions):
-            return True
-        return self._clock.monotonic() - expectation.at > _EXPIRY
+        if expectation is None or owner_uid not in ("", expectation.owner_uid):
+            return None
+        return None if self._clock.monotonic() - expectation.at > _EXPIRY else expectation
 
     def forget(self, key: Key) -> None:
         self._expectations_by_owner.pop(key, None)

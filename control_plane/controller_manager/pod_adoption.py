@@ -112,7 +112,7 @@ class RefManager:
         try:
             await self._patch_metadata(obj, meta)
         except StatusError as error:
-            if error.code not in (404, 422):
+            if error.code not in (404, 409, 422):
                 raise
 
     async def _patch_metadata(self, obj: ObjectT, meta: Mapping[str, Any]) -> ObjectT:

@@ -14,6 +14,7 @@ from control_plane.api import meta
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.cloud_controller_manager.context import CloudContext
 from control_plane.cloud_controller_manager.interface import (
@@ -130,8 +131,11 @@ class NodeController:
     async def _update_node(self, node: Object, machine: Machine, addresses: list[Object]) -> None:
         name, is_new = meta.name_of(node), _is_uninitialized(node)
         if addresses != ((node.get("status") or {}).get("addresses") or []):
-            # Replace the list, because a merge would keep stale addresses.
-            change = [{"op": "add", "path": "/status/addresses", "value": addresses}]
+            # Replace the list, because a merge would keep stale addresses. The UID rejects a recreated Node.
+            change = [
+                {"op": "add", "path": "/status/addresses", "value": addresses},
+                {"op": "add", "path": "/metadata/uid", "value": meta.uid_of(node)},
+            ]
             await self._client.patch(
                 NODES, name, change, patch_type="application/json-patch+json", subresource="status"
             )
@@ -144,13 +148,13 @@ class NodeController:
         patch: Object = {"metadata": {"labels": labels}}
         if is_new or not (node.get("spec") or {}).get("providerID"):
             # This replaces all taints, so guard against concurrent changes.
-            current_node = await self._client.get(NODES, name)
+            current_node = await identity.reread(self._client, NODES, node)
             patch["metadata"]["resourceVersion"] = meta.resource_version_of(current_node)
             taints = [taint for taint in taints_of(current_node) if taint.get("key") != UNINITIALIZED]
             patch["spec"] = {"taints": taints}
             if not (current_node.get("spec") or {}).get("providerID"):
                 patch["spec"]["providerID"] = machine.provider_id
-        await self._client.patch(NODES, name, patch)
+        await self._client.patch(NODES, name, identity.patch_for(node, patch))
         if is_new:
             log.info("node %s is %s", name, machine.provider_id)
             self._recorder.event(node, "Normal", "Synced", "Node synced successfully")

@@ -12,6 +12,7 @@ from control_plane.api import meta
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES
+from control_plane.client import identity
 from control_plane.client.rest import Unavailable
 from control_plane.cloud_controller_manager.context import CloudContext
 from control_plane.cloud_controller_manager.interface import (
@@ -130,7 +131,7 @@ class RouteController:
             await self._client.patch(
                 NODES,
                 meta.name_of(node),
-                {"status": {"conditions": [condition]}},
+                identity.patch_for(node, {"status": {"conditions": [condition]}}),
                 patch_type="application/strategic-merge-patch+json",
                 subresource="status",
             )

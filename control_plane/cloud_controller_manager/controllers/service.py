@@ -14,6 +14,7 @@ from control_plane.api import meta
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.api.resources import NODES, SERVICES
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.cloud_controller_manager.context import CloudContext
 from control_plane.cloud_controller_manager.controllers.node import taints_of
@@ -323,7 +324,7 @@ class ServiceController:
         await self._client.patch(
             SERVICES,
             meta.name_of(service),
-            {"status": {"loadBalancer": status or None}},
+            identity.patch_for(service, {"status": {"loadBalancer": status or None}}),
             meta.namespace_of(service),
             subresource="status",
         )

@@ -13,7 +13,7 @@ from cryptography import x509
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
-from control_plane.api.meta import metadata, name_of, parse_time
+from control_plane.api.meta import metadata, name_of, parse_time, uid_of
 from control_plane.api.resources import (
     CERTIFICATE_SIGNING_REQUESTS,
 )
@@ -43,7 +43,7 @@ class CsrCleaner:
             for csr in self._csr_informer.lister.list():
                 if is_stale(csr, self._clock.now()):
                     try:
-                        await self._client.delete(CERTIFICATE_SIGNING_REQUESTS, name_of(csr))
+                        await self._client.delete(CERTIFICATE_SIGNING_REQUESTS, name_of(csr), uid=uid_of(csr))
                     except (StatusError, Unavailable) as error:
                         if not is_not_found(error):
                             log.warning("CSR %s could not be deleted: %s", name_of(csr), error)

@@ -9,7 +9,7 @@ import hashlib
 from typing import Final
 
 from control_plane.api import v1
-from control_plane.api.meta import name_of
+from control_plane.api.meta import name_of, uid_of
 from control_plane.api.resources import CLUSTER_TRUST_BUNDLES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
@@ -68,5 +68,5 @@ class ServingBundlePublisher:
             )
         for bundle in self._trust_bundle_informer.lister.list():
             if name_of(bundle) != name:
-                await self._client.delete(CLUSTER_TRUST_BUNDLES, name_of(bundle))
+                await self._client.delete(CLUSTER_TRUST_BUNDLES, name_of(bundle), uid=uid_of(bundle))
         return None

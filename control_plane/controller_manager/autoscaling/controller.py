@@ -16,11 +16,10 @@ from control_plane.api.meta import (
     is_equivalent,
     key_of,
     labels_of,
-    name_of,
-    namespace_of,
     set_condition,
 )
 from control_plane.api.resources import HORIZONTAL_POD_AUTOSCALERS, PODS, GroupVersionResource
+from control_plane.client import identity, own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
@@ -38,6 +37,7 @@ from control_plane.controller_manager.context import ControllerContext
 _SCALED_TO_ZERO = "ScaledToZero"
 _NOT_COMPUTED = "FailedComputeMetricsReplicas"
 _MAX_CONFLICT_RETRIES = 4
+_STALE_SKIPS = own_writes.skip_counter("horizontal_pod_autoscaler_controller", "HPA")
 _NO_SCALE = "the HPA controller was unable to get the target's current scale: "
 
 
@@ -70,7 +70,7 @@ class HorizontalPodAutoscalerController:
             HORIZONTAL_POD_AUTOSCALERS
         )
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
-        self._scale_history_by_hpa: dict[ObjectKey, History] = {}
+        self._scale_history_by_hpa: identity.Records[History] = identity.Records()
         self._pod_selector_by_hpa: dict[ObjectKey, selectors.LabelSelector] = {}
         self._controller: Controller[ObjectKey] = Controller(
             "horizontal-pod-autoscaler",
@@ -78,6 +78,7 @@ class HorizontalPodAutoscalerController:
             workers=context.worker_count("concurrent-horizontal-pod-autoscaler-syncs"),
             clock=context.clock,
         )
+        self._controller.own_writes.track(self._hpa_informer, skips=_STALE_SKIPS)
         self._hpa_informer.add_handler(
             on_add=self._enqueue, on_update=self._on_update, on_delete=self._enqueue
         )
@@ -97,9 +98,10 @@ class HorizontalPodAutoscalerController:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         autoscaler = self._hpa_informer.lister.get_by_key(key)
-        if autoscaler is None:
-            self._scale_history_by_hpa.pop(key, None)
+        if autoscaler is None or self._scale_history_by_hpa.get(autoscaler) is None:
+            self._scale_history_by_hpa.forget(key)
             self._pod_selector_by_hpa.pop(key, None)
+        if autoscaler is None:
             return None
         status = (autoscaler.get("status") or {}).copy()
         try:
@@ -156,7 +158,7 @@ class HorizontalPodAutoscalerController:
         current_replicas = int(scale["spec"].get("replicas") or 0)
         now = self._clock.monotonic()
         history = self._scale_history_by_hpa.setdefault(
-            key, History(recommendations=[Change(now, current_replicas)])
+            autoscaler, History(recommendations=[Change(now, current_replicas)])
         )
         bounds = Bounds(int(spec.get("minReplicas", 1)), int(spec["maxReplicas"]))
         status |= {
@@ -266,9 +268,7 @@ class HorizontalPodAutoscalerController:
                     if not is_conflict(error):
                         raise
                 # Conflicts are common because the target's controller keeps updating its status.
-                scale = await self._client.get(
-                    resource, name_of(scale), namespace_of(scale), subresource="scale"
-                )
+                scale = await identity.reread(self._client, resource, scale, subresource="scale")
             await self._write_scale(resource, scale, desired_replicas)
         except (StatusError, Unavailable, TimeoutError) as error:
             event = "FailedRescale", f"New size: {desired_replicas}; reason: {rescale_reason}; error: {error}"

@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from control_plane.api import memo, scheme, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
-from control_plane.api.meta import Object, key_of, metadata, uid_of
+from control_plane.api.meta import Object, key_of, metadata, name_of, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
 from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
-from control_plane.client.informer import Informer, is_unserved
+from control_plane.client.informer import Informer, is_unserved, wait_for_listable
 from control_plane.client.rest import MERGE, STRATEGIC, Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
@@ -46,6 +46,10 @@ _DISCOVERY_INTERVAL = 30.0
 _DISCOVERY_DELAY = 0.5
 _SYNC_TIMEOUT = 30.0
 _MAX_ABSENT_OWNERS = 5000
+
+
+def _crd_name(resource: GroupVersionResource) -> str:
+    return f"{resource.resource}.{resource.group}"
 
 
 def _call_with_new_object(on_object: Callable[[Object], None], _: Object, new: Object) -> None:
@@ -79,7 +83,10 @@ class GarbageCollector:
         self._crd_changed_event = asyncio.Event()
         #: The informer task of each resource that is not built in.
         self._custom_informer_tasks: dict[GroupVersionResource, asyncio.Task[None]] = {}
+        #: Kinds that are no longer served stay, because their objects may still be named as owners.
         self._custom_resource_by_kind: dict[tuple[str, str], GroupVersionResource] = {}
+        #: The names of the existing CRDs and of the deleted ones.
+        self._crd_names: set[str] = set()
         for resource in collected_resources():
             # Node Leases change constantly, so share the node lifecycle controller's informer for them.
             parts = _LEASES if resource == LEASES else _ALL
@@ -90,7 +97,12 @@ class GarbageCollector:
                 self._add_graph_handlers(informer)
                 self._informers.append(informer)
             if (resource.group, resource.resource) == _CRD_RESOURCE:
-                informer.on_change(lambda obj: self._crd_changed_event.set())
+                self._crd_informer = informer
+                informer.on_change(self._on_crd_change)
+
+    def _on_crd_change(self, crd: Object) -> None:
+        self._crd_names.add(name_of(crd))
+        self._crd_changed_event.set()
 
     def _add_graph_handlers(self, informer: Informer) -> None:
         on_object = functools.partial(self._on_object, informer.resource)
@@ -101,8 +113,7 @@ class GarbageCollector:
         )
 
     async def run(self) -> None:
-        for informer in self._informers:
-            await informer.wait_for_sync()
+        await wait_for_listable(self._informers, self._clock)
         async with asyncio.TaskGroup() as group:
             started_informers = await self._sync_resource_informers(group)
             try:
@@ -150,6 +161,8 @@ class GarbageCollector:
         for resource in desired_resources - self._custom_informer_tasks.keys():
             informer = Informer(self._client, resource, transform=metadata_only, clock=self._clock)
             self._add_graph_handlers(informer)
+            if self._crd_informer.lister.get(_crd_name(resource)) is None:
+                self._crd_names.discard(_crd_name(resource))  # An aggregated API has replaced the CRD.
             name = f"informer-{resource.resource}.{resource.group}"
             self._custom_informer_tasks[resource] = group.create_task(informer.run(), name=name)
             self._custom_resource_by_kind[resource.group, resource.kind] = resource
@@ -163,7 +176,6 @@ class GarbageCollector:
 
     def _forget_resource(self, resource: GroupVersionResource) -> None:
         """Drops a resource's objects from the graph. They may still exist in another version."""
-        self._custom_resource_by_kind.pop((resource.group, resource.kind), None)
         for uid in [uid for uid, node in self._graph.items() if node.resource == resource]:
             self._remove_node(uid)
 
@@ -343,15 +355,30 @@ class GarbageCollector:
         identity = (namespace, owner["uid"], group, kind, owner["name"])
         if identity in self._absent_owners:
             return True
+        is_from_crd = _crd_name(resource) in self._crd_names
+        is_custom = isinstance(owner_resource, GroupVersionResource)
+        if is_custom and not is_from_crd and resource not in self._custom_informer_tasks:
+            return False  # An aggregated API that is no longer registered may still have the owner.
         try:
             live_owner = await self._client.get(resource, str(owner["name"]), namespace)
         except StatusError as error:
             # An owner that this API server does not serve may still be stored, so the lookup is retried.
             if is_not_found(error) and not is_unserved(error, resource):
+                if is_from_crd and "name" not in error.details and await self._has_crd(resource):
+                    raise
                 self._record_absent_owner(identity)
                 return True
             raise
         return uid_of(live_owner) != str(owner["uid"])
+
+    async def _has_crd(self, resource: GroupVersionResource) -> bool:
+        try:
+            await self._client.get(self._crd_informer.resource, _crd_name(resource))
+        except StatusError as error:
+            if is_not_found(error):
+                return False
+            raise
+        return True
 
     # --- actions
 
@@ -439,10 +466,25 @@ class GarbageCollector:
                 self._enqueue(item.uid)
 
     async def _orphan_dependents(self, node: Node) -> None:
+        unlisted_dependents = await self._unlisted_dependents(node)
         async with asyncio.TaskGroup() as group:
-            for item in self._dependents(node.uid):
+            for item in (*self._dependents(node.uid), *unlisted_dependents):
                 group.create_task(self._patch_owners(item, {node.uid: None}))
         await self._remove_finalizer(node, ORPHAN)
+
+    async def _unlisted_dependents(self, node: Node) -> list[Node]:
+        """Lists the dependents that the graph lacks, which would later be deleted instead of orphaned.
+
+        Raises: StatusError if the owner's namespace has an unreadable object. Unavailable.
+        """
+        return [
+            Node(uid_of(obj), resource, key_of(obj), [])
+            for resource in {informer.resource for informer in self._informers if not informer.has_synced}
+            if resource.namespaced or not node.key.namespace
+            for obj in (await self._client.list(resource, node.key.namespace, metadata_only=True)).items
+            if uid_of(obj) not in self._dependents_of.get(node.uid, ())
+            and any(owner["uid"] == node.uid for owner in metadata(obj).get("ownerReferences") or ())
+        ]
 
     async def _remove_finalizer(self, node: Node, finalizer: str) -> None:
         try:

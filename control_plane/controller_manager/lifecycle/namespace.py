@@ -13,8 +13,9 @@ import msgspec
 
 from control_plane.api import scheme, v1
 from control_plane.api.errors import StatusError, is_not_found
-from control_plane.api.meta import Object, is_deleting, metadata, name_of, set_condition
+from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, metadata, name_of, set_condition
 from control_plane.api.resources import NAMESPACES, PODS, GroupVersionResource
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer, drop_managed_fields
 from control_plane.client.rest import Unavailable
@@ -37,6 +38,8 @@ _CONDITIONS = {
     "NamespaceFinalizersRemaining": ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
 }
 _RETRY = 1.0
+#: Each check lists all resources, so the pause doubles up to this while nothing changes.
+_MAX_RETRY = 8.0
 _PARALLEL = 8
 
 
@@ -80,9 +83,12 @@ class NamespaceController:
             workers=context.worker_count("concurrent-namespace-syncs"),
             clock=context.clock,
         )
+        self._retry_delays: identity.Records[float] = identity.Records()
         self._namespace_informer: Informer[v1.Namespace] = context.informers.informer(NAMESPACES)
         self._namespace_informer.add_handler(
-            on_add=self._on_namespace_change, on_update=lambda _, new: self._on_namespace_change(new)
+            on_add=self._on_namespace_change,
+            on_update=lambda _, new: self._on_namespace_change(new),
+            on_delete=lambda namespace: self._controller.enqueue(name_of(namespace)),
         )
 
     async def run(self) -> None:
@@ -98,21 +104,33 @@ class NamespaceController:
             namespace: v1.Namespace = await self._client.get(NAMESPACES, name)
         except StatusError as error:
             if is_not_found(error):
+                self._retry_delays.forget(ObjectKey("", name))
                 return None
             raise
         if not is_deleting(namespace) or not (namespace.get("spec") or {}).get("finalizers"):
             return None
-        remaining_content = await self._delete_content(name)
+        remaining_content = await self._delete_content(namespace)
+        old_status = namespace.get("status")
         namespace = await self._update_deletion_conditions(namespace, remaining_content)
         if remaining_content.failures or remaining_content.counts or remaining_content.undiscovered:
-            return remaining_content.grace / 2 + _RETRY if remaining_content.grace else _RETRY
+            if remaining_content.grace:
+                return remaining_content.grace / 2 + _RETRY
+            return self._next_retry_delay(namespace, has_progressed=namespace.get("status") != old_status)
         await self._remove_namespace_finalizer(namespace)
         return None
 
-    async def _delete_content(self, name: str) -> _Remaining:
+    def _next_retry_delay(self, namespace: v1.Namespace, *, has_progressed: bool) -> float:
+        if has_progressed:
+            self._retry_delays.forget(key_of(namespace))
+            return _RETRY
+        delay = self._retry_delays.get(namespace) or _RETRY
+        self._retry_delays.put(namespace, min(2 * delay, _MAX_RETRY))
+        return delay
+
+    async def _delete_content(self, namespace: v1.Namespace) -> _Remaining:
         remaining_content = _Remaining({}, {}, [], 0.0)
         # Delete pods first, so that their Secrets, policies and ServiceAccounts outlive them.
-        await self._delete_resource_content(PODS, name, remaining_content)
+        await self._delete_resource_content(PODS, namespace, remaining_content)
         if remaining_content.counts:
             return remaining_content
         limit = asyncio.Semaphore(_PARALLEL)
@@ -120,7 +138,7 @@ class NamespaceController:
 
         async def delete_resource(resource: GroupVersionResource) -> None:
             async with limit:
-                await self._delete_resource_content(resource, name, remaining_content)
+                await self._delete_resource_content(resource, namespace, remaining_content)
 
         async with asyncio.TaskGroup() as group:
             for resource in (*self._builtin_resources, *custom_resources):
@@ -150,12 +168,15 @@ class NamespaceController:
         ]
 
     async def _delete_resource_content(
-        self, resource: GroupVersionResource, name: str, remaining_content: _Remaining
+        self, resource: GroupVersionResource, namespace: v1.Namespace, remaining_content: _Remaining
     ) -> None:
+        name = name_of(namespace)
         resource_name = f"{resource.resource}.{resource.group}"
         try:
             items = await self._list_metadata(resource, name)
             if items:
+                # Someone may have forced the deletion, and these belong to a new namespace.
+                await identity.reread(self._client, NAMESPACES, namespace)
                 await self._delete_collection(resource, name, items)
                 items = await self._list_metadata(resource, name)
         except (StatusError, Unavailable) as error:

@@ -15,6 +15,7 @@ from control_plane.api import node_addresses, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import is_deleting, name_of
 from control_plane.api.resources import NODES
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.component_base.flags import UsageError
@@ -177,7 +178,7 @@ class NodeIpamController:
             )
             raise TimeoutError(f"no CIDR left for node {name}: the cluster CIDR is exhausted")
         cidrs = [*node_addresses.pod_cidrs(node), *map(str, subnets)]
-        patch = {"spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}}
+        patch = identity.patch_for(node, {"spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}})
         self._reserved_cidrs[name] = subnets
         try:
             updated_node: v1.Node = await self._client.patch(NODES, name, patch)

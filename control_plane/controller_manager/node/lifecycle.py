@@ -29,6 +29,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import LEASES, NODES, PODS
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Unavailable
@@ -192,6 +193,8 @@ class NodeLifecycleController:
             for node in nodes:
                 self._controller.enqueue(name_of(node))
         for node in nodes:
+            if uid_of(self._node_informer.lister.get(name_of(node)) or {}) != uid_of(node):
+                continue  # It was deleted during this pass, and a new node must not get its record.
             try:
                 await self._check_node_heartbeat(node)
             except (StatusError, Unavailable) as error:
@@ -287,7 +290,7 @@ class NodeLifecycleController:
             await self._client.patch(
                 NODES,
                 name_of(node),
-                {"status": {"conditions": changed_conditions}},
+                identity.patch_for(node, {"status": {"conditions": changed_conditions}}),
                 patch_type=STRATEGIC,
                 subresource="status",
             )

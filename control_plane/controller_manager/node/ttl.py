@@ -9,6 +9,7 @@ from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import annotations_of, name_of
 from control_plane.api.resources import NODES
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -65,7 +66,8 @@ class TtlController:
         if node is None or annotations_of(node).get(ANNOTATION) == seconds:
             return None
         try:
-            await self._client.patch(NODES, name, {"metadata": {"annotations": {ANNOTATION: seconds}}})
+            patch = identity.patch_for(node, {"metadata": {"annotations": {ANNOTATION: seconds}}})
+            await self._client.patch(NODES, name, patch)
         except StatusError as error:
             if not is_not_found(error):
                 raise

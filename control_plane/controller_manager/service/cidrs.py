@@ -24,6 +24,7 @@ from control_plane.api.meta import (
     set_condition,
 )
 from control_plane.api.resources import IP_ADDRESSES, SERVICE_CIDRS
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -146,7 +147,10 @@ class ServiceCidrController:
         )
         try:
             await self._client.patch(
-                SERVICE_CIDRS, name_of(cidr), {"status": {"conditions": conditions}}, subresource="status"
+                SERVICE_CIDRS,
+                name_of(cidr),
+                identity.patch_for(cidr, {"status": {"conditions": conditions}}),
+                subresource="status",
             )
         except StatusError as error:
             if not is_not_found(error):

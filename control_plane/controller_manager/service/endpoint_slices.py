@@ -239,7 +239,7 @@ class EndpointSliceController(ServiceController[_Member]):
 
     async def _delete_slice(self, item: v1.EndpointSlice) -> None:
         try:
-            await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item))
+            await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item), uid=uid_of(item))
         except StatusError as error:
             if not is_not_found(error):
                 raise

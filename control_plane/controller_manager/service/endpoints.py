@@ -7,7 +7,15 @@ from __future__ import annotations
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
-from control_plane.api.meta import ObjectKey, annotations_of, is_equivalent, key_of, labels_of, metadata
+from control_plane.api.meta import (
+    ObjectKey,
+    annotations_of,
+    is_equivalent,
+    key_of,
+    labels_of,
+    metadata,
+    uid_of,
+)
 from control_plane.api.resources import ENDPOINTS
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -45,7 +53,7 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
         if service is None:
             self._forget_service(key)
             if current_endpoints is not None:
-                await self._delete_endpoints(key)
+                await self._delete_endpoints(current_endpoints)
             return None
         if service["spec"].get("type") == "ExternalName" or not service["spec"].get("selector"):
             self._forget_service(key)
@@ -116,9 +124,10 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
             else None
         )
 
-    async def _delete_endpoints(self, key: ObjectKey) -> None:
+    async def _delete_endpoints(self, endpoints: v1.Endpoints) -> None:
+        key = key_of(endpoints)
         try:
-            await self._client.delete(ENDPOINTS, key.name, key.namespace)
+            await self._client.delete(ENDPOINTS, key.name, key.namespace, uid=uid_of(endpoints))
         except StatusError as error:
             if not is_not_found(error):
                 raise

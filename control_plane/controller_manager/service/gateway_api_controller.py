@@ -307,7 +307,7 @@ class GatewayApiController:
         )
         if desired_service is None:
             if existing_service is not None:
-                await self._client.delete(SERVICES, key.name, key.namespace)
+                await self._client.delete(SERVICES, key.name, key.namespace, uid=uid_of(existing_service))
             return []
         if existing_service is None:
             created_service: v1.Service = await self._client.create(SERVICES, desired_service)
@@ -326,7 +326,7 @@ class GatewayApiController:
         for old in self._slice_informer.lister.by_index(OWNER_INDEX, uid_of(existing_service)):
             if gateway_nodes.is_slice_of_service(old, key) and name_of(old) not in slices:
                 with self._isolate_errors("/".join(key_of(old))):
-                    await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace)
+                    await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace, uid=uid_of(old))
         return list(((existing_service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
     async def _delete_unused_services(
@@ -353,7 +353,7 @@ class GatewayApiController:
                 and not is_deleting(service)
             ):
                 with self._isolate_errors("/".join(key)):
-                    await self._client.delete(SERVICES, key.name, key.namespace)
+                    await self._client.delete(SERVICES, key.name, key.namespace, uid=uid_of(service))
 
     async def _create_or_update_slice(
         self, namespace: str, name: str, item: v1.EndpointSlice, service: v1.Service

@@ -25,6 +25,7 @@ from control_plane.api.meta import (
     key_of,
     labels_of,
     name_of,
+    namespace_of,
     uid_of,
 )
 from control_plane.api.resources import (
@@ -211,11 +212,11 @@ class IngressController:
         selector = ",".join(f"{name}={value}" for name, value in LABELS.items())
         for resource in (INGRESS_CLASSES, SERVICES, ENDPOINT_SLICES, ROLE_BINDINGS, ROLES):
             for item in (await self._client.list(resource, label_selector=selector)).items:
-                await self._delete_if_exists(resource, key_of(item))
+                await self._delete_if_exists(resource, item)
 
-    async def _delete_if_exists(self, resource: GroupVersionResource, key: ObjectKey) -> None:
+    async def _delete_if_exists(self, resource: GroupVersionResource, obj: Mapping[str, Any]) -> None:
         try:
-            await self._client.delete(resource, key.name, key.namespace)
+            await self._client.delete(resource, name_of(obj), namespace_of(obj), uid=uid_of(obj))
         except StatusError as error:
             if not is_not_found(error):
                 raise
@@ -238,7 +239,7 @@ class IngressController:
                 await self._client.create(SERVICES, build_service(families))
             )
         elif not uses_load_balancer and existing_service is not None and _is_managed(existing_service):
-            await self._delete_if_exists(SERVICES, key_of(existing_service))
+            await self._delete_if_exists(SERVICES, existing_service)
         elif (
             uses_load_balancer
             and existing_service is not None
@@ -270,7 +271,7 @@ class IngressController:
                 gateway_nodes.is_slice_of_service(old_slice, _SHARED_SERVICE_KEY)
                 and name_of(old_slice) not in desired_slices
             ):
-                await self._delete_if_exists(ENDPOINT_SLICES, key_of(old_slice))
+                await self._delete_if_exists(ENDPOINT_SLICES, old_slice)
 
     async def _grant_secret_access(self, namespace: str) -> None:
         """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""

@@ -24,6 +24,7 @@ from control_plane.api.meta import (
     namespace_of,
     new_controller_reference,
     owner_references,
+    uid_of,
 )
 from control_plane.api.resources import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from control_plane.client.controller import Controller
@@ -179,7 +180,9 @@ class EndpointSliceMirroringController:
             existing_slices = reusable.remaining()
         for item in existing_slices:
             try:
-                await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item))
+                await self._client.delete(
+                    ENDPOINT_SLICES, name_of(item), namespace_of(item), uid=uid_of(item)
+                )
             except StatusError as error:
                 if not is_not_found(error):
                     raise

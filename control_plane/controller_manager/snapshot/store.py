@@ -105,9 +105,7 @@ class Store:
         self, resource: GroupVersionResource, obj: Mapping[str, Any], error: SnapshotError
     ) -> None:
         """Reports an error in the status and as an Event, unless it is already in the status."""
-        existing_obj = (
-            self._informers_by_resource[resource].lister.get(name_of(obj), namespace_of(obj)) or obj
-        )
+        existing_obj = self._informers_by_resource[resource].lister.latest(obj)
         status = existing_obj.get("status") or {}
         if (status.get("error") or {}).get("message") == error.message:
             return

@@ -26,6 +26,7 @@ from control_plane.api.meta import (
     metadata,
     name_of,
     namespace_of,
+    resource_version_of,
     uid_of,
 )
 from control_plane.api.resources import (
@@ -308,6 +309,10 @@ class AttachDetachController:
     ) -> float | None:
         """Creates the VolumeAttachment if it is missing, and copies its result into ``state``."""
         attachment = self._attachment_informer.lister.get(_attachment_name(volume, node))
+        if attachment is not None and uid_of(attachment) == state.deleted_uid and not is_deleting(attachment):
+            live_attachment = await self._read_attachment(name_of(attachment))
+            if resource_version_of(live_attachment or {}) != resource_version_of(attachment):
+                return None  # Its event causes the next sync.
         state.is_reported = (
             attachment is not None
             and attach_detach_rules.is_attached(attachment)
@@ -398,6 +403,7 @@ class AttachDetachController:
         if attachment is None:
             self._mark_detached(volume, node_name)
         else:
+            state.deleted_uid = uid_of(attachment)
             await self._client.delete(VOLUME_ATTACHMENTS, attachment_name, uid=uid_of(attachment))
         log.info("detaching volume %s from node %s", volume, node_name)
         if in_use:
@@ -419,8 +425,9 @@ class AttachDetachController:
 
     async def _find_attachment(self, name: str) -> v1.VolumeAttachment | None:
         """Only the API server can prove that an attachment is gone: the cache may lack a new one."""
-        if cached_attachment := self._attachment_informer.lister.get(name):
-            return cached_attachment
+        return self._attachment_informer.lister.get(name) or await self._read_attachment(name)
+
+    async def _read_attachment(self, name: str) -> v1.VolumeAttachment | None:
         try:
             attachment: v1.VolumeAttachment = await self._client.get(VOLUME_ATTACHMENTS, name)
         except StatusError as error:

@@ -86,6 +86,8 @@ class Attachment(msgspec.Struct):
     is_announced: bool = False
     waiting_since: float | None = None
     unneeded_since: float | None = None
+    #: The UID of the VolumeAttachment whose deletion was requested, which the cache may not show yet.
+    deleted_uid: str | None = None
 
 
 class ActualState:

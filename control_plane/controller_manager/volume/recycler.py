@@ -10,9 +10,9 @@ from typing import Final
 
 from control_plane.api import pvc_matching, quantity, v1
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import is_deleting, name_of, namespace_of, resource_version_of, uid_of
+from control_plane.api.meta import ObjectKey, is_deleting, name_of, namespace_of, resource_version_of, uid_of
 from control_plane.api.resources import PERSISTENT_VOLUMES, PODS
-from control_plane.client import paused_namespaces
+from control_plane.client import identity, paused_namespaces
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 
@@ -73,7 +73,7 @@ class Recycler:
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pod_informer.on_change(self._on_pod_event)
         #: The UIDs of the pods that this process has created, by PV. Any other pod proves nothing.
-        self._pod_uids: dict[str, str] = {}
+        self._pod_uids: identity.Records[str] = identity.Records()
         self._retry_times: dict[str, float] = {}
 
     def _on_pod_event(self, pod: v1.Pod) -> None:
@@ -96,11 +96,11 @@ class Recycler:
                 await self._create_pod(volume)
             return False
         status = pod.get("status") or {}
-        is_ours = uid_of(pod) == self._pod_uids.get(name)
+        is_ours = uid_of(pod) == self._pod_uids.get(volume)
         if is_deleting(pod) or (is_ours and status.get("phase") not in ("Succeeded", "Failed")):
             return False
         await self._client.delete(PODS, name_of(pod), _NAMESPACE, uid=uid_of(pod))
-        self._pod_uids.pop(name, None)
+        self._pod_uids.forget(ObjectKey("", name))
         if is_ours and status.get("phase") == "Failed":
             message = status.get("message") or "pod failed, pod.Status.Message unknown"
             raise RecycleFailed(f"failed to recycle volume: {message}")
@@ -115,7 +115,7 @@ class Recycler:
             pod: v1.Pod = await self._client.create(PODS, recycler_pod(volume))
         except StatusError as error:
             raise RecycleFailed(f"unexpected error creating recycler pod:  {error.message}") from error
-        self._pod_uids[name_of(volume)] = uid_of(pod)
+        self._pod_uids.put(volume, uid_of(pod))
         self._pod_informer.cache_own_write(pod)
 
     async def cancel(self, name: str) -> bool:
@@ -124,7 +124,7 @@ class Recycler:
         Returns whether the pod may still delete files.
         """
         self._retry_times.pop(name, None)
-        self._pod_uids.pop(name, None)
+        self._pod_uids.forget(ObjectKey("", name))
         pod = self._pod_informer.lister.get(_POD_PREFIX + name, _NAMESPACE)
         if pod is None or all(item["name"] != _CONTAINER for item in pod["spec"].get("containers") or ()):
             return False

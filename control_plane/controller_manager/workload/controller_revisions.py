@@ -19,6 +19,7 @@ from control_plane.api.meta import (
     name_of,
     namespace_of,
     new_controller_reference,
+    uid_of,
 )
 from control_plane.api.resources import CONTROLLER_REVISIONS
 from control_plane.client.informer import Informer
@@ -228,7 +229,9 @@ class RevisionHistory(Generic[OwnerT]):
         limit = 10 if limit is None else int(limit)
         for item in surplus_revisions(revisions, live, max(0, limit - reserved) if reserved else limit):
             try:
-                await self._client.delete(CONTROLLER_REVISIONS, name_of(item), namespace_of(item))
+                await self._client.delete(
+                    CONTROLLER_REVISIONS, name_of(item), namespace_of(item), uid=uid_of(item)
+                )
             except StatusError as error:
                 if not is_not_found(error):
                     raise

@@ -22,6 +22,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS
+from control_plane.client import identity, own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -50,6 +51,7 @@ log = logging.getLogger(__name__)
 
 KIND = GroupVersionKind("apps", "v1", "DaemonSet")
 BURST = 250
+_STALE_SKIPS = own_writes.skip_counter("daemonset_controller", "DaemonSet")
 
 
 class DaemonSetController:
@@ -75,6 +77,9 @@ class DaemonSetController:
         )
         self._revision_history = RevisionHistory(
             context.client, self._daemon_set_informer, self._revision_informer, KIND
+        )
+        self._controller.own_writes.track(
+            self._daemon_set_informer, self._pod_informer, self._revision_informer, skips=_STALE_SKIPS
         )
         self._pod_batches = PodBatches(
             PodControl(context.client, self._recorder), self._expectations, self._pod_informer, context.clock
@@ -168,7 +173,7 @@ class DaemonSetController:
             await self._increment_collision_count(daemon_set)
             return 0.1
         digest = revision_hash(current_revision)
-        expectations_met = self._expectations.is_satisfied(key)
+        expectations_met = self._expectations.is_satisfied(key, uid_of(daemon_set))
         try:
             if expectations_met:
                 await self._update_daemon_set(key, daemon_set, digest)
@@ -195,12 +200,14 @@ class DaemonSetController:
             for pod in await self._ref_manager.claim_objects(daemon_set):
                 if revision_hash(pod) == revision_hash(duplicate):
                     await self._set_hash_label(self._pod_informer, pod, revision_hash(equal_revisions[-1]))
-            await self._client.delete(CONTROLLER_REVISIONS, name_of(duplicate), namespace_of(duplicate))
+            await self._client.delete(
+                CONTROLLER_REVISIONS, name_of(duplicate), namespace_of(duplicate), uid=uid_of(duplicate)
+            )
             revisions.remove(duplicate)
         return revisions
 
     async def _set_hash_label(self, informer: Informer[ObjectT], item: ObjectT, digest: str) -> ObjectT:
-        patch = {"metadata": {"labels": {HASH_LABEL: digest}}}
+        patch = identity.patch_for(item, {"metadata": {"labels": {HASH_LABEL: digest}}})
         labeled_obj: ObjectT = await self._client.patch(
             informer.resource, name_of(item), patch, namespace_of(item)
         )
@@ -210,7 +217,7 @@ class DaemonSetController:
     async def _update_daemon_set(self, key: ObjectKey, daemon_set: v1.DaemonSet, digest: str) -> None:
         await self._manage_pods(key, daemon_set, digest)
         strategy = (daemon_set["spec"].get("updateStrategy") or {}).get("type", "RollingUpdate")
-        if strategy == "RollingUpdate" and self._expectations.is_satisfied(key):
+        if strategy == "RollingUpdate" and self._expectations.is_satisfied(key, uid_of(daemon_set)):
             pods = await self._pods_by_node(daemon_set)
             pods_to_delete, target_nodes = daemonset_plan.plan_rolling_update(
                 daemon_set, self._node_informer.lister.list(), pods, digest, self._clock.now()

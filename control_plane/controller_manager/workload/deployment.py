@@ -432,7 +432,7 @@ class DeploymentController:
         """Deletes old, empty ReplicaSets beyond ``revisionHistoryLimit``."""
         for item in deployment_history.surplus_replica_sets(rollout):
             try:
-                await self._client.delete(REPLICA_SETS, name_of(item), namespace_of(item))
+                await self._client.delete(REPLICA_SETS, name_of(item), namespace_of(item), uid=uid_of(item))
             except StatusError as error:
                 if not is_not_found(error):
                     raise

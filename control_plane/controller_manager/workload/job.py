@@ -28,6 +28,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import JOBS, PODS
+from control_plane.client import identity, own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
@@ -52,6 +53,7 @@ log = logging.getLogger(__name__)
 
 KIND = GroupVersionKind("batch", "v1", "Job")
 MAX_PODS_PER_SYNC = 500
+_STALE_SKIPS = own_writes.skip_counter("job_controller", "Job")
 
 
 class JobController:
@@ -62,7 +64,7 @@ class JobController:
         self._clock = context.clock
         self._recorder = context.recorder("job-controller")
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
-        self._failures_by_job: dict[ObjectKey, job_backoff.Failures] = {}
+        self._failures_by_job: identity.Records[job_backoff.Failures] = identity.Records()
         self._controller: Controller[ObjectKey] = Controller(
             "job-controller",
             self.reconcile,
@@ -71,6 +73,7 @@ class JobController:
         )
         self._job_informer: Informer[v1.Job] = context.informers.informer(JOBS)
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._controller.own_writes.track(self._job_informer, self._pod_informer, skips=_STALE_SKIPS)
         self._pod_batches = PodBatches(
             PodControl(context.client, self._recorder), self._expectations, self._pod_informer, context.clock
         )
@@ -98,7 +101,8 @@ class JobController:
 
     def _on_job_deleted(self, job: v1.Job) -> None:
         self._expectations.forget(key_of(job))
-        self._failures_by_job.pop(key_of(job), None)
+        self._failures_by_job.forget(key_of(job))
+        self._enqueue(job)  # A sync that is under way may record more.
         for pod in self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(job)):
             self._enqueue_orphan_pod(pod)
 
@@ -117,15 +121,14 @@ class JobController:
         job = self._job_informer.lister.get_by_key(key)
         if job is None:
             self._expectations.forget(key)
+            self._failures_by_job.forget(key)
             return None
         if (job["spec"].get("managedBy") or job_pods.CONTROLLER) != job_pods.CONTROLLER:
             return None
         if job_pods.is_job_finished(job):
-            self._failures_by_job.pop(key, None)
+            self._failures_by_job.forget(key)
             pods = self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(job))
-            await self._remove_finalizers_and_requeue(
-                job, [pod for pod in pods if job_pods.has_tracking_finalizer(pod)]
-            )
+            await self._remove_finalizers([pod for pod in pods if job_pods.has_tracking_finalizer(pod)])
             return None
         with job_metrics.measure_sync(job) as sync:
             return await self._sync_job(key, job, await self._ref_manager.claim_objects(job), sync)
@@ -134,12 +137,12 @@ class JobController:
         self, key: ObjectKey, job: v1.Job, pods: list[v1.Pod], sync: job_metrics.Sync
     ) -> float | None:
         now = self._clock.now()
-        self._failures_by_job.setdefault(key, job_backoff.Failures()).record_finished_pods(job, pods)
+        self._failures_of(job).record_finished_pods(job, pods)
         is_suspended = bool(job["spec"].get("suspend"))
         status = job_progress.flush_uncounted_pods(job, pods)
         if not is_suspended and (not status.get("startTime") or is_condition_true(job, "Suspended")):
             status["startTime"] = format_time(now)
-        job = {**job, "status": status}
+        original_job, job = job, {**job, "status": status}
         counts = job_progress.count_terminated_pods(job, status, pods, ended="")
         end = job_completion.terminal_condition(job, counts, pods, now)
         wait_seconds: float | None = None
@@ -147,16 +150,16 @@ class JobController:
         if end is not None:
             counts = job_progress.count_terminated_pods(job, status, pods, ended=end.kind)
             await self._pod_batches.apply(job, delete=[pod for pod in pods if job_pods.is_pod_active(pod)])
-        elif self._expectations.is_satisfied(key) and not is_deleting(job):
+        elif self._expectations.is_satisfied(key, uid_of(job)) and not is_deleting(job):
             try:
-                wait_seconds = await self._manage_pods(key, job, counts, pods, sync)
+                wait_seconds = await self._manage_pods(job, counts, pods, sync)
             except Exception as error:
                 failure = error
             if is_suspended and failure is None:
                 # No pod is active any more, so a work queue Job that had a success is complete.
                 end = job_completion.complete_condition_if_reached(job, counts, active=0)
-        pods = [self._pod_informer.lister.get_by_key(key_of(pod)) or pod for pod in pods]
-        await self._write_status_and_remove_finalizers(key, job, counts, pods, end)
+        pods = [self._pod_informer.lister.latest(pod) for pod in pods]
+        await self._write_status_and_remove_finalizers(original_job, job, counts, pods, end)
         if failure is not None:
             try:
                 raise failure
@@ -169,9 +172,11 @@ class JobController:
             )
         return wait_seconds
 
+    def _failures_of(self, job: v1.Job) -> job_backoff.Failures:
+        return self._failures_by_job.setdefault(job, job_backoff.Failures())
+
     async def _manage_pods(
         self,
-        key: ObjectKey,
         job: v1.Job,
         counts: job_progress.JobCounts,
         pods: list[v1.Pod],
@@ -205,9 +210,9 @@ class JobController:
         sync.action = "pods_created"
         if is_indexed:
             return await self._create_indexed_pods(
-                key, job, counts, pods, min(missing_count, MAX_PODS_PER_SYNC), only_failed
+                job, counts, pods, min(missing_count, MAX_PODS_PER_SYNC), only_failed
             )
-        backoff = self._failures_by_job[key].remaining_backoff(self._clock.now())
+        backoff = self._failures_of(job).remaining_backoff(self._clock.now())
         if backoff > 0:
             return backoff
         template = job_pods.pod_template(job)
@@ -221,7 +226,6 @@ class JobController:
 
     async def _create_indexed_pods(
         self,
-        key: ObjectKey,
         job: v1.Job,
         counts: job_progress.JobCounts,
         pods: list[v1.Pod],
@@ -231,7 +235,7 @@ class JobController:
         now = self._clock.now()
         has_index_limit = job["spec"].get("backoffLimitPerIndex") is not None
         if not has_index_limit:
-            backoff = self._failures_by_job[key].remaining_backoff(now)
+            backoff = self._failures_of(job).remaining_backoff(now)
             if backoff > 0:
                 return backoff
         wait_seconds: float | None = None
@@ -282,17 +286,17 @@ class JobController:
 
     async def _write_status_and_remove_finalizers(
         self,
-        key: ObjectKey,
+        original_job: v1.Job,
         job: v1.Job,
         counts: job_progress.JobCounts,
         pods: list[v1.Pod],
         end: job_completion.TerminalCondition | None,
     ) -> None:
-        """Writes the status and then removes finalizers. This order keeps the counts exact."""
-        original_job = self._job_informer.lister.get_by_key(key)
+        """Writes the status and then removes finalizers. This order keeps the counts exact.
+
+        ``original_job`` is what the sync began with, so the write fails if the Job has changed since.
+        """
         status = self._compute_status(job, counts, pods, end)
-        if original_job is None:
-            return
         if not is_equivalent(status, original_job.get("status") or {}):
             old_status = original_job.get("status") or {}
             try:
@@ -306,7 +310,7 @@ class JobController:
             self._job_informer.cache_own_write(updated_job)
             self._record_events(original_job, old_status, status)
             job_metrics.record_status_change(original_job, old_status, status)
-        await self._remove_finalizers_and_requeue(job, counts.release)
+        await self._remove_finalizers(counts.release)
 
     def _compute_status(
         self,
@@ -388,12 +392,8 @@ class JobController:
                 case "Suspended", "False":
                     self._recorder.event(job, "Normal", "Resumed", "Job resumed")
 
-    async def _remove_finalizers_and_requeue(self, job: v1.Job, pods: list[v1.Pod]) -> None:
-        await self._remove_finalizers(pods)
-        if pods:
-            self._enqueue(job)
-
     async def _remove_finalizers(self, pods: list[v1.Pod]) -> None:
+        """The pods' events cause the next sync. An earlier one would only repeat the patches."""
         for result in await asyncio.gather(
             *(self._remove_finalizer(pod) for pod in pods), return_exceptions=True
         ):

@@ -59,7 +59,9 @@ class PodBatches:
         """
         if not create and not delete:
             return
-        self._expectations.expect(key_of(owner), len(create), [uid_of(pod) for pod in delete])
+        self._expectations.expect(
+            key_of(owner), len(create), [uid_of(pod) for pod in delete], owner_uid=uid_of(owner)
+        )
         self._scaling_owners += 1
         try:
             await self._create_pods(owner, create, on_created)

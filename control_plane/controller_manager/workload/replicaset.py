@@ -25,6 +25,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import PODS, GroupVersionResource
+from control_plane.client import own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
@@ -48,6 +49,8 @@ from control_plane.controller_manager.workload.pod_batches import PodBatches
 from control_plane.controller_manager.workload.scale_down_order import deletion_rank
 
 log = logging.getLogger(__name__)
+
+_STALE_SKIPS = own_writes.skip_counter("replicaset_controller", "ReplicaSet")
 
 MAX_PODS_PER_SYNC = 500
 #: Seconds for which the status changes of starting pods are collected into one status update.
@@ -77,6 +80,7 @@ class ReplicaSetController:
         )
         self._replica_set_informer: Informer[v1.ReplicaSet] = context.informers.informer(resource)
         self._pod_informer: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._controller.own_writes.track(self._replica_set_informer, self._pod_informer, skips=_STALE_SKIPS)
         self._pod_batches = PodBatches(
             PodControl(context.client, recorder), self._expectations, self._pod_informer, context.clock
         )
@@ -137,7 +141,7 @@ class ReplicaSetController:
         if current_set is None:
             self._expectations.forget(key)
             return None
-        expectations_met = self._expectations.is_satisfied(key)
+        expectations_met = self._expectations.is_satisfied(key, uid_of(current_set))
         active_pods = await self._ref_manager.claim_objects(current_set, only=is_pod_active)
         failure: Exception | None = None
         if expectations_met and not is_deleting(current_set):

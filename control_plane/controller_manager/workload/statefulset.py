@@ -33,6 +33,7 @@ from control_plane.api.resources import (
     PODS,
     STATEFUL_SETS,
 )
+from control_plane.client import own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -49,6 +50,8 @@ from control_plane.controller_manager.workload import statefulset_plan, stateful
 from control_plane.controller_manager.workload.controller_revisions import HashCollision, RevisionHistory
 
 log = logging.getLogger(__name__)
+
+_STALE_SKIPS = own_writes.skip_counter("statefulset_controller", "StatefulSet")
 
 
 class _SyncState(msgspec.Struct):
@@ -83,6 +86,13 @@ class StatefulSetController:
         )
         self._revision_informer: Informer[v1.ControllerRevision] = context.informers.informer(
             CONTROLLER_REVISIONS
+        )
+        self._controller.own_writes.track(
+            self._stateful_set_informer,
+            self._pod_informer,
+            self._pvc_informer,
+            self._revision_informer,
+            skips=_STALE_SKIPS,
         )
         self._revision_history = RevisionHistory(
             context.client, self._stateful_set_informer, self._revision_informer, statefulset_plan.KIND

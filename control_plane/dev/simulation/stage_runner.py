@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from control_plane.api import errors, meta, yamltext
-from control_plane.client import rest
+from control_plane.client import identity, rest
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer
 from control_plane.dev.simulation import discovery, stages, template
@@ -97,7 +97,7 @@ class StageRunner:
                 old_finalizers = meta.metadata(obj).get("finalizers") or []
                 new_finalizers = stages.apply_finalizer_changes(old_finalizers, step.finalizers)
                 if new_finalizers != old_finalizers:
-                    change = {"metadata": {"finalizers": new_finalizers}}
+                    change = identity.patch_for(obj, {"metadata": {"finalizers": new_finalizers}})
                     await self._client.patch(self._informer.resource, name, change, namespace)
             if step.delete:
                 await self._client.delete(

@@ -84,7 +84,7 @@ class Provisioner:
         is_released = (volume.get("status") or {}).get("phase") == "Released"
         is_managed = meta.annotations_of(volume).get(_PROVISIONED_BY) == PROVISIONER
         if is_managed and is_released and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete":
-            await self._client.delete(PERSISTENT_VOLUMES, name)
+            await self._client.delete(PERSISTENT_VOLUMES, name, uid=meta.uid_of(volume))
 
 
 def build_volume_for_pvc(claim: meta.Object) -> meta.Object:

@@ -15,7 +15,7 @@ from typing import Final
 
 from control_plane.api import data_sources, errors, meta, node_storage, pvc_matching, quantity
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES
-from control_plane.client import events, informer, rest
+from control_plane.client import events, identity, informer, rest
 from control_plane.client.controller import Controller
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
@@ -298,7 +298,7 @@ class Provisioner:
         await self._client.patch(
             PERSISTENT_VOLUME_CLAIMS,
             meta.name_of(claim),
-            {"status": status},
+            identity.patch_for(claim, {"status": status}),
             meta.namespace_of(claim),
             subresource="status",
         )
@@ -327,7 +327,7 @@ class Provisioner:
 
     async def _delete_volume(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
         # The volume may have been bound to another PVC in the meantime.
-        volume = await self._client.get(PERSISTENT_VOLUMES, name)
+        volume = await identity.reread(self._client, PERSISTENT_VOLUMES, volume)
         if (
             provisioning_rules.next_provisioning_step(self._node_name, None, volume, has_folder=True)
             != "remove"

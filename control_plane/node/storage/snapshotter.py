@@ -185,7 +185,7 @@ class Snapshotter:
                 "SnapshotContentCheckandUpdateFailed",
                 f"Failed to check and update snapshot content: {detail}",
             )
-        current_content = self._content_informer.lister.get(meta.name_of(content)) or content
+        current_content = self._content_informer.lister.latest(content)
         if ((current_content.get("status") or {}).get("error") or {}).get("message") != text:
             self._recorder.event(current_content, "Warning", reason, text)
             status_error = {"time": meta.format_time(self._clock.now()), "message": text}
@@ -196,10 +196,11 @@ class Snapshotter:
             await self._patch_metadata(current_content, {"annotations": {BEING_CREATED: None}})
 
     async def _patch_status(self, content: meta.Object, status: meta.Object) -> meta.Object:
+        # The status subresource of a custom resource ignores the UID, so only a version protects a successor.
+        version = meta.resource_version_of(self._content_informer.lister.latest(content))
+        body = {"metadata": {"resourceVersion": version}, "status": status}
         return self._cache_content(
-            await self._client.patch(
-                SNAPSHOT_CONTENTS, meta.name_of(content), {"status": status}, subresource="status"
-            )
+            await self._client.patch(SNAPSHOT_CONTENTS, meta.name_of(content), body, subresource="status")
         )
 
     async def _patch_metadata(self, content: meta.Object, fields: meta.Object) -> meta.Object:

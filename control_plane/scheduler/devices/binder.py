@@ -34,6 +34,7 @@ from control_plane.api.resources import (
     RESOURCE_CLAIMS,
     RESOURCE_SLICES,
 )
+from control_plane.client import identity
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import STRATEGIC, Client, Unavailable
 from control_plane.lib.clock import Clock
@@ -215,7 +216,7 @@ class DeviceBinder:
     ) -> None:
         for attempt in range(_MAX_ATTEMPTS):
             if attempt:
-                claim = await self._client.get(RESOURCE_CLAIMS, name_of(claim), namespace_of(claim))
+                claim = await identity.reread(self._client, RESOURCE_CLAIMS, claim)
             if is_deleting(claim):
                 raise DevicesNotBound(f"claim {key_of(claim)} got deleted in the meantime")
             if (

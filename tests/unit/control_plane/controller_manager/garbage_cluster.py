@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from control_plane.api.errors import not_found
-from control_plane.api.meta import Object
+from control_plane.api.meta import Object, namespace_of
 from control_plane.api.resources import PODS, GroupVersionResource
 from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import ObjectList
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.lifecycle import garbage_collector
 from control_plane.lib.clock import FakeClock
@@ -30,6 +31,10 @@ class Server:
         if stored is None or stored["metadata"].get("namespace", namespace) != namespace:
             raise not_found(resource.resource, name)
         return stored
+
+    async def list(self, resource: GroupVersionResource, namespace: str, **options: Any) -> ObjectList:
+        items = [obj for (name, _), obj in self.objects.items() if name == resource.resource]
+        return ObjectList([obj for obj in items if namespace in ("", namespace_of(obj))], "1", "")
 
     async def delete(
         self, resource: GroupVersionResource, name: str, namespace: str, **options: Any
