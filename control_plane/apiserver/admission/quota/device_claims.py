@@ -9,7 +9,7 @@ from collections import Counter
 from typing import Final
 
 from control_plane.api import resource_claims
-from control_plane.api.meta import Object, annotations_of, controller_of, namespace_of, uid_of
+from control_plane.api.meta import Object, annotations_of, controller_of, name_of, namespace_of, uid_of
 from control_plane.apiserver.storage.interface import Store
 
 SUFFIX: Final = ".deviceclass.resource.k8s.io/devices"
@@ -23,7 +23,6 @@ def resource_claim_usage(claim: Object, store: Store | None) -> dict[str, str]:
     Extended resources are only counted if ``store`` is given.
     """
     total: Counter[str] = Counter()
-    pod = _owning_pod(claim, store) if store is not None else None
     for request in (((claim.get("spec") or {}).get("devices") or {}).get("requests")) or ():
         max_counts: Counter[str] = Counter()
         for alternative in request.get("firstAvailable") or [request.get("exactly") or {}]:
@@ -37,8 +36,7 @@ def resource_claim_usage(claim: Object, store: Store | None) -> dict[str, str]:
             )
             max_counts |= Counter({f"{name}{SUFFIX}": count})
             if store is not None:
-                pod_resource = _pod_resource_for_request(pod, request["name"]) if pod is not None else ""
-                names = _extended_resource_names(name, store) - {pod_resource}
+                names = _extended_resource_names(name, store)
                 max_counts |= Counter({f"requests.{name}": count for name in names})
         total += max_counts
     return {name: str(count) for name, count in total.items()}
@@ -53,31 +51,27 @@ def _extended_resource_names(device_class: str, store: Store) -> set[str]:
     return {resource_claims.CLASS_PREFIX + device_class, *([extended_resource] if extended_resource else [])}
 
 
-def _owning_pod(claim: Object, store: Store) -> Object | None:
-    """Returns the pod for whose extended resources the scheduler created the claim."""
+def owning_pod(claim: Object, store: Store) -> Object | None:
+    """Returns the pod for whose extended resources the scheduler created the claim.
+
+    Users can create such claims too. Until the pod's status names one, only its sole claim counts.
+    """
     owner = controller_of(claim)
     if resource_claims.EXTENDED_ANNOTATION not in annotations_of(claim) or owner is None:
         return None
     entry = store.peek("pods", namespace_of(claim), owner["name"]) if owner["kind"] == "Pod" else None
     pod = entry.decode() if entry is not None else {}
-    claim_name = resource_claims.extended_claim_name(pod)
-    is_owner = uid_of(pod) == owner["uid"] and claim_name in ("", (claim.get("metadata") or {}).get("name"))
-    return pod if is_owner else None
+    if uid_of(pod) != owner["uid"]:
+        return None
+    if claim_name := resource_claims.extended_claim_name(pod):
+        return pod if claim_name == name_of(claim) else None
+    return None if _has_other_extended_claim(pod, name_of(claim), store) else pod
 
 
-def _pod_resource_for_request(pod: Object, request: str) -> str:
-    """Returns the pod's resource that a request represents, or an empty string.
-
-    The scheduler encodes the container and resource indexes in the request's name.
-    """
-    parts = request.split("-")
-    spec = pod.get("spec") or {}
-    containers = [*(spec.get("initContainers") or ()), *(spec.get("containers") or ())]
-    if (
-        len(parts) != 4
-        or not (parts[1].isdecimal() and parts[3].isdecimal())
-        or int(parts[1]) >= len(containers)
-    ):
-        return ""
-    resource_names = sorted((containers[int(parts[1])].get("resources") or {}).get("requests") or ())
-    return resource_names[int(parts[3])] if int(parts[3]) < len(resource_names) else ""
+def _has_other_extended_claim(pod: Object, claim_name: str, store: Store) -> bool:
+    # Searching the JSON avoids decoding each claim once for every other. A false match only counts too much.
+    uid, annotation = uid_of(pod).encode(), resource_claims.EXTENDED_ANNOTATION.encode()
+    return any(
+        entry.name != claim_name and uid in entry.data and annotation in entry.data
+        for entry in store.scan("resourceclaims", namespace_of(pod))
+    )

@@ -40,7 +40,7 @@ def object_usage(
     result: Usage = {object_count_quota_name(group, resource): "1"}
     if group:
         if (group, resource) == ("resource.k8s.io", "resourceclaims"):
-            result.update(device_claims.resource_claim_usage(obj, store))
+            result.update(_resource_claim_usage(obj, now, store))
         return result
     if resource in _LEGACY_COUNTS:
         result[resource] = "1"
@@ -52,6 +52,16 @@ def object_usage(
     elif resource == "persistentvolumeclaims":
         result.update(_pvc_usage(obj))
     return result
+
+
+def _resource_claim_usage(claim: Object, now: datetime | None, store: Store | None) -> Usage:
+    """Returns a claim's usage, less the extended resources that are already charged to its pod."""
+    claim_usage = device_claims.resource_claim_usage(claim, store)
+    pod = device_claims.owning_pod(claim, store) if store is not None else None
+    if pod is None or is_pod_finished(pod, now):
+        return claim_usage
+    remaining_usage = subtract(claim_usage, _pod_usage(pod))
+    return {name: remaining_usage[name] for name in claim_usage if quantity.parse(remaining_usage[name]) > 0}
 
 
 def is_pod_finished(pod: Object, now: datetime | None = None) -> bool:

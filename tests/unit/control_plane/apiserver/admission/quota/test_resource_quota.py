@@ -334,6 +334,43 @@ async def test_extended_resource_is_counted_once_for_pod_and_its_claim(server: S
     assert used == {explicit: "3", implicit: "3"}
 
 
+@pytest.mark.parametrize(
+    ("pod_status", "counts", "used"),
+    [
+        pytest.param({}, [5], "5", id="more-than-the-pod-requests"),
+        pytest.param({}, [1, 1, 1], "3", id="several-claims"),
+        pytest.param({"phase": "Succeeded"}, [1], "1", id="finished-pod"),
+        pytest.param({"extendedResourceClaimStatus": {"resourceClaimName": "c1"}}, [1, 1], "2", id="named"),
+    ],
+)
+async def test_claim_owned_by_pod_cannot_evade_extended_resource_quota(
+    server: Server, pod_status: Any, counts: list[int], used: str
+) -> None:
+    name = "requests.test/gpu"
+    server.store.put("resourcequotas", quota({name: "9"}))
+    server.store.put(
+        "deviceclasses", {"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "test/gpu"}}
+    )
+    gpu_pod = {**pod("p", "1"), "status": pod_status}
+    gpu_pod["metadata"]["uid"] = "u"
+    gpu_pod["spec"]["containers"][0]["resources"]["requests"]["test/gpu"] = "1"
+    await create(server, "pods", gpu_pod)
+    for index, count in enumerate(counts):
+        meta = {
+            "name": f"c{index}",
+            "namespace": "shop",
+            "ownerReferences": [
+                {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": True}
+            ],
+            "annotations": {"resource.kubernetes.io/extended-resource-claim": "true"},
+        }
+        requests = [{"name": "container-0-request-1", "exactly": {"deviceClassName": "gpu", "count": count}}]
+        claim = {"metadata": meta, "spec": {"devices": {"requests": requests}}}
+        await server.send("CREATE", "resourceclaims", claim, group="resource.k8s.io")
+        server.store.put("resourceclaims", claim)
+    assert server.store.get_object("resourcequotas", "shop", "q")["status"]["used"] == {name: used}
+
+
 async def test_limited_resources_require_covering_quota(server: Server) -> None:
     document = {
         "apiVersion": "apiserver.config.k8s.io/v1",
