@@ -11,7 +11,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from control_plane.api import codec, errors, internal_types, meta, scheme
+from control_plane.api import codec, errors, internal_types, meta, quantity, scheme
 
 _ANNOTATION: Final = "autoscaling.alpha.kubernetes.io/"
 AUTOSCALER_METRICS: Final = _ANNOTATION + "metrics"
@@ -284,6 +284,9 @@ def _metric_to_v2(metric: Any) -> Any:
     for source in _TARGET_FIELD_PATHS:
         target = result[source].get("target") if isinstance(result.get(source), dict) else None
         if target is not None:
+            # Go's version 1 type always has an object metric's targetValue, so zero stands for none.
+            if source == "object" and "averageValue" in target and _is_zero(target.get("value")):
+                del target["value"]
             target["type"] = next(
                 name
                 for field, name in (
@@ -295,6 +298,13 @@ def _metric_to_v2(metric: Any) -> Any:
                 if field in target or not field
             )
     return result
+
+
+def _is_zero(amount: object) -> bool:
+    try:
+        return isinstance(amount, str | int | float) and not quantity.parse(amount)
+    except ValueError:
+        return False
 
 
 def _current_metric_to_v2(metric: Any) -> Any:

@@ -45,8 +45,8 @@ _EXCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
         "f:status": {"f:certificate": LEAF},
     },
 }
-_BUILT_IN_GROUPS: Final = frozenset(
-    resource.group for resource in (*scheme.RESOURCES, *scheme.BETA_ONLY_RESOURCES)
+_BUILT_IN_RESOURCES: Final = frozenset(
+    (resource.group, resource.resource) for resource in (*scheme.RESOURCES, *scheme.BETA_ONLY_RESOURCES)
 )
 _RESIZE_FIELDS: Final[FieldSet] = {_ANY: {"f:resources": LEAF, "f:resizePolicy": LEAF}}
 _INCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
@@ -69,7 +69,7 @@ def reset_fields_filter(group: str, resource: str, subresource: str, has_status:
     if excluded_fields is None and not subresource and has_status:
         excluded_fields = _STATUS
     elif excluded_fields is None and subresource == "status":
-        excluded_fields = _SPEC if group in _BUILT_IN_GROUPS else _SPEC_AND_METADATA
+        excluded_fields = _SPEC if (group, resource) in _BUILT_IN_RESOURCES else _SPEC_AND_METADATA
     return None if excluded_fields is None else partial(_exclude_fields, excluded_fields)
 
 

@@ -28,12 +28,11 @@ from control_plane.component_base.flags import UsageError
 log = logging.getLogger(__name__)
 
 _MEGABYTE = 1024 * 1024
-_DEFAULT_SIZE = 100
 _STAMP = "%Y-%m-%dT%H-%M-%S"
 
 
 class Rotation(msgspec.Struct, frozen=True, kw_only=True):
-    """Log rotation limits, in days and megabytes. 0 means unlimited, or 100 MB for the size."""
+    """Log rotation limits, in days and megabytes. 0 means unlimited."""
 
     max_age: int = 0
     max_backups: int = 0
@@ -66,8 +65,8 @@ class RotatingFile:
         Raises: OSError.
         """
         self._reopen_if_rotated()
-        limit = (self._rotation_limits.max_size or _DEFAULT_SIZE) * _MEGABYTE
-        if self._file_size_bytes and self._file_size_bytes + len(data) > limit:
+        limit = self._rotation_limits.max_size * _MEGABYTE
+        if limit and self._file_size_bytes and self._file_size_bytes + len(data) > limit:
             self._rotate_with_lock()
         written_bytes = 0
         while written_bytes < len(data):

@@ -73,7 +73,7 @@ def _validate_terminal_conditions(status: Object, true_types: set[str], field_er
         field_errors.append(errors.field_required(field_path, "completionTime is required for Complete jobs"))
     if completion_time and status.get("startTime") and completion_time < status["startTime"]:
         field_errors.append(
-            errors.field_invalid(field_path, completion_time, "completionTime cannot be set before startTime")
+            errors.field_invalid(field_path, completion_time, "must be equal to or after `startTime`")
         )
     if "Failed" in true_types and "FailureTarget" not in true_types:
         _add_conditions_error(
@@ -102,7 +102,7 @@ def _validate_finished_status(
             errors.field_required("status.startTime", "startTime is required for finished job")
         )
     if uncounted_pods.get("succeeded") or uncounted_pods.get("failed"):
-        text = "uncountedTerminatedPods needs to be empty for finished job"
+        text = "must be empty for finished job"
         path, type_name = "status.uncountedTerminatedPods", "batch.UncountedTerminatedPods"
         field_errors.append(internal_types.field_invalid(path, type_name, uncounted_pods, text))
 
@@ -179,13 +179,12 @@ def validate_job_status_update(new: Object, old: Object) -> list[FieldError]:
             field_errors.append(errors.field_invalid(f"status.{field}", count, text))
     completion_time, old_time = status.get("completionTime"), old_status.get("completionTime")
     if completion_time and old_time and completion_time != old_time:
-        text = "completionTime cannot be mutated"
-        field_errors.append(errors.field_invalid("status.completionTime", completion_time, text))
+        field_errors.append(errors.field_invalid("status.completionTime", completion_time, common.IMMUTABLE))
     start = old_status.get("startTime")
     is_resuming = "Suspended" in old_true_types and "Suspended" not in true_types
     if start and status.get("startTime") != start and not spec.get("suspend") and not is_resuming:
-        text = "startTime cannot be removed for unsuspended job"
-        field_errors.append(errors.field_required("status.startTime", text))
+        text = "field is immutable for unsuspended job once set"
+        field_errors.append(errors.field_invalid("status.startTime", status.get("startTime"), text))
     if "SuccessCriteriaMet" in old_true_types and "SuccessCriteriaMet" not in true_types:
         _add_conditions_error("cannot disable the SuccessCriteriaMet=True condition", field_errors)
     if (

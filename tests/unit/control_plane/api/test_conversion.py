@@ -141,3 +141,15 @@ def test_hpa_conversion_tolerates_invalid_annotations(name: str, text: str, metr
     assert len(stored["spec"]["metrics"]) == 1 + metrics
     assert set(stored) == set(obj)
     assert "behavior" not in stored["spec"]
+
+
+@pytest.mark.parametrize(("value", "kept"), [("0", {}), ("0m", {}), ("3", {"value": "3"})])
+def test_hpa_v1_object_metric_with_average_value_drops_zero_target_value(value: str, kept: Any) -> None:
+    """Go clients and upstream's API server cannot omit ``targetValue``, and zero is not a valid target."""
+    resource = scheme.lookup_resource("autoscaling", "v1", "horizontalpodautoscalers")
+    assert resource is not None
+    metric = {"type": "Object", "object": {"metricName": "q", "targetValue": value, "averageValue": "5"}}
+    metadata = {"annotations": {conversion.AUTOSCALER_METRICS: json.dumps([metric])}}
+    obj = {"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": metadata}
+    [stored_metric] = conversion.to_storage_version(obj, resource)["spec"]["metrics"]
+    assert stored_metric["object"]["target"] == {"type": "AverageValue", "averageValue": "5", **kept}

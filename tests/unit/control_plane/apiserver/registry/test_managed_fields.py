@@ -347,6 +347,22 @@ def test_reset_fields_exclude_what_subresource_cannot_change(
     assert set(reset(fields)) == left
 
 
+@pytest.mark.parametrize(
+    ("group", "resource", "owns_metadata"),
+    [
+        ("apiextensions.k8s.io", "customresourcedefinitions", True),
+        ("example.com", "things", False),
+        ("networking.k8s.io", "things", False),
+    ],
+)
+def test_status_update_owns_metadata_of_crd_but_not_of_custom_resource(
+    group: str, resource: str, owns_metadata: bool
+) -> None:
+    reset = reset_fields.reset_fields_filter(group, resource, "status", True)
+    assert reset is not None
+    assert bool(reset({"f:metadata": {"f:labels": {"f:a": {}}}})) is owns_metadata
+
+
 def test_pod_resize_manages_only_container_resources() -> None:
     reset = reset_fields.reset_fields_filter("", "pods", "resize", True)
     container = {".": {}, "f:name": {}, "f:resources": {"f:limits": {"f:cpu": {}}}}

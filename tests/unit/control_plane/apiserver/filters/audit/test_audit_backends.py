@@ -11,6 +11,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.filters.audit.backend import TRUNCATED, Counters, TruncatingBackend
 from control_plane.apiserver.filters.audit.buffered import BatchOptions, BufferedBackend
 from control_plane.apiserver.filters.audit.log_backend import RotatingFile, Rotation
+from control_plane.component_base.flag_tables import kube_apiserver
 from control_plane.lib.clock import FakeClock
 
 
@@ -121,3 +122,17 @@ def test_processes_sharing_audit_log_follow_each_others_rotation(tmp_path: Path)
     assert path.read_bytes() == b"again\n"
     first.close()
     second.close()
+
+
+def test_audit_log_with_maximum_size_zero_is_never_rotated(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    with path.open("wb") as sparse_file:
+        sparse_file.truncate(200 << 20)
+    with contextlib.closing(RotatingFile(str(path), Rotation(max_size=0))) as file:
+        file.write(b"event\n")
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_audit_logs_are_rotated_and_pruned_by_default() -> None:
+    defaults = kube_apiserver.FLAG_SET.parse([])
+    assert [defaults.get_int(f"audit-log-max{name}") for name in ("size", "age", "backup")] == [100, 366, 100]

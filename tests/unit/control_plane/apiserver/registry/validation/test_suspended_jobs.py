@@ -52,3 +52,50 @@ def test_resuming_job_may_reset_start_time() -> None:
     assert not batch.validate_job_status_update(
         job(resumed, suspend=False), job(STARTED | SUSPENDED, suspend=False)
     )
+
+
+COMPLETE = {
+    **STARTED,
+    "completionTime": "2027-01-03T00:00:00Z",
+    "conditions": [{"type": name, "status": "True"} for name in ("SuccessCriteriaMet", "Complete")],
+}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        pytest.param(
+            STARTED,
+            {"startTime": "2027-01-02T00:00:00Z"},
+            'Invalid value: "2027-01-02T00:00:00Z": field is immutable for unsuspended job once set',
+            id="start-changed",
+        ),
+        pytest.param(
+            STARTED,
+            {},
+            "Invalid value: null: field is immutable for unsuspended job once set",
+            id="start-removed",
+        ),
+        pytest.param(
+            COMPLETE,
+            COMPLETE | {"completionTime": "2027-01-04T00:00:00Z"},
+            'Invalid value: "2027-01-04T00:00:00Z": field is immutable',
+            id="completion-changed",
+        ),
+        pytest.param(
+            STARTED,
+            COMPLETE | {"completionTime": "2026-01-01T00:00:00Z"},
+            ": must be equal to or after `startTime`",
+            id="completion-before-start",
+        ),
+        pytest.param(
+            STARTED,
+            COMPLETE | {"uncountedTerminatedPods": {"failed": ["u"]}},
+            ": must be empty for finished job",
+            id="uncounted-pods",
+        ),
+    ],
+)
+def test_invalid_job_status_gets_upstreams_message(old: Any, new: Any, message: str) -> None:
+    [error] = batch.validate_job_status_update(job(new, suspend=False), job(old, suspend=False))
+    assert error.message.endswith(message)
