@@ -30,6 +30,8 @@ class ClaimDriver:
         self._healths: dict[str, dra.DeviceHealth] = {}
         self._notifier = ChangeNotifier()
         self.cdi: list[str] = []
+        self.share_id: str | None = None
+        self.fails_notifications = False
         self._socket = kubelet / "plugins" / NAME / "dra.sock"
         self._registration = kubelet / "plugins_registry" / f"{NAME}-reg.sock"
         self._servers: list[grpc.Server] = []
@@ -108,7 +110,11 @@ class ClaimDriver:
             type="DRAPlugin", name=NAME, endpoint=str(self._socket), supported_versions=self.versions
         )
 
-    def _notify_registration_status(self, status: Any, _: Any) -> registration.RegistrationStatusResponse:
+    def _notify_registration_status(
+        self, status: Any, context: Any
+    ) -> registration.RegistrationStatusResponse:
+        if self.fails_notifications:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "not ready")
         self.registration_statuses.append(status)
         return registration.RegistrationStatusResponse()
 
@@ -120,7 +126,11 @@ class ClaimDriver:
             claim_result.error = self.error_message
             for request_name, device in (("big", "card0"), ("small", "card1")):
                 claim_result.devices.add(
-                    request_names=[request_name], pool_name="p", device_name=device, cdi_device_ids=self.cdi
+                    request_names=[request_name],
+                    pool_name="p",
+                    device_name=device,
+                    cdi_device_ids=self.cdi,
+                    share_id=self.share_id,
                 )
         return response
 

@@ -184,6 +184,7 @@ def _dynamic_resource_message(claim: Claim, devices: Iterable[Device]) -> api.Dy
                 driver_name=device.driver,
                 pool_name=device.pool,
                 device_name=device.name,
+                share_id=device.share_id or None,
             )
             for device in devices
         ],

@@ -48,6 +48,7 @@ class Device(msgspec.Struct, frozen=True):
     name: str
     requests: tuple[str, ...]
     cdi: tuple[str, ...]
+    share_id: str = ""
 
     def serves_request(self, request: str) -> bool:
         """Whether the device serves ``request`` or one of its subrequests. An empty name matches all."""
@@ -292,7 +293,14 @@ class ClaimManager:
                     for device in await instance.prepare(claim_state.namespace, name, uid):
                         request_names, ids = tuple(device.request_names), tuple(device.cdi_device_ids)
                         prepared_devices.append(
-                            Device(driver, device.pool_name, device.device_name, request_names, ids)
+                            Device(
+                                driver,
+                                device.pool_name,
+                                device.device_name,
+                                request_names,
+                                ids,
+                                device.share_id,
+                            )
                         )
                 claim_state.devices = tuple(prepared_devices)
                 self._save_checkpoint()

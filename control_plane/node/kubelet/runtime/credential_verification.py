@@ -16,14 +16,14 @@ Verify = Callable[[str, bool], bool]
 
 def build_verifier(policy: PullPolicy, allowed: Sequence[str]) -> Verify:
     """Builds a policy's check. ``allowed`` holds untagged images and prefixes like
-    ``registry.example/team/*``.
+    ``registry.example/team/*``, which match an image as the pod spells it or by its full name.
     """
     directories = tuple(pattern.removesuffix("*") for pattern in allowed if pattern.endswith("/*"))
 
     def needs_verification(image: str, was_pulled: bool) -> bool:
         if policy == "NeverVerifyAllowlistedImages":
-            name = registry_credentials.image_repository(image)
-            return name not in allowed and not name.startswith(directories)
+            names = registry_credentials.untagged_name(image), registry_credentials.image_repository(image)
+            return not any(name in allowed or name.startswith(directories) for name in names)
         return policy == "AlwaysVerify" or (policy == "NeverVerifyPreloadedImages" and was_pulled)
 
     return needs_verification
@@ -37,6 +37,6 @@ def allowlist_entry_error(pattern: str) -> str:
         return "only patterns ending with '/*' are allowed"
     if pattern.endswith("/*"):
         return "" if len(pattern) > 2 else "at least the registry's host is required"
-    if not pattern or pattern.endswith("/") or registry_credentials.image_repository(pattern) != pattern:
-        return "expected an image's full name without tag and digest, such as docker.io/library/busybox"
+    if not pattern or pattern.endswith("/") or registry_credentials.untagged_name(pattern) != pattern:
+        return "expected an image name without tag and digest, such as docker.io/library/busybox"
     return ""

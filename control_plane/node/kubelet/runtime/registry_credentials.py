@@ -59,11 +59,15 @@ class RegistryCredentials(msgspec.Struct, frozen=True, kw_only=True):
         return hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()
 
 
+def untagged_name(image: str) -> str:
+    """An image's name as it is written, without tag and digest."""
+    directory, slash, last_segment = image.partition("@")[0].rpartition("/")
+    return directory + slash + last_segment.partition(":")[0]
+
+
 def image_repository(image: str) -> str:
     """An image's full name without tag and digest: ``busybox:1`` is ``docker.io/library/busybox``."""
-    name = image.partition("@")[0]
-    directory, slash, last_segment = name.rpartition("/")
-    name = directory + slash + last_segment.partition(":")[0]
+    name = untagged_name(image)
     host, slash, path = name.partition("/")
     if not slash or not (re.search("[.:]", host) or host == "localhost" or host != host.lower()):
         host, path = _HUB, name

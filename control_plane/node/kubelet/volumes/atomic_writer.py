@@ -125,6 +125,7 @@ def _matches_payload(base_dir: str, payload: Mapping[str, File]) -> bool:
 def _sync_user_visible_symlinks(target: str, payload: Mapping[str, File]) -> None:
     """Creates a symlink for each top-level name, and removes stale ones. Directories are mount points."""
     desired_names = {path.split("/")[0] for path in payload}
+    owners = {path.split("/")[0]: file.uid for path, file in payload.items() if file.uid is not None}
     for name in os.listdir(target):
         if (
             not name.startswith("..")
@@ -136,3 +137,5 @@ def _sync_user_visible_symlinks(target: str, payload: Mapping[str, File]) -> Non
         visible_path = os.path.join(target, name)
         if not os.path.lexists(visible_path):
             os.symlink(os.path.join(_DATA, name), visible_path)
+            if name in owners:
+                os.lchown(visible_path, owners[name], -1)

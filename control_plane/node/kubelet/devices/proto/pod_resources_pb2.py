@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13pod_resources.proto\x12\x02v1\"\x16\n\x08NUMANode\x12\n\n\x02ID\x18\x01 \x01(\x03\"+\n\x0cTopologyInfo\x12\x1b\n\x05nodes\x18\x01 \x03(\x0b\x32\x0c.v1.NUMANode\"a\n\x10\x43ontainerDevices\x12\x15\n\rresource_name\x18\x01 \x01(\t\x12\x12\n\ndevice_ids\x18\x02 \x03(\t\x12\"\n\x08topology\x18\x03 \x01(\x0b\x32\x10.v1.TopologyInfo\"\x19\n\tCDIDevice\x12\x0c\n\x04name\x18\x01 \x01(\t\"p\n\rClaimResource\x12\"\n\x0b\x63\x64i_devices\x18\x01 \x03(\x0b\x32\r.v1.CDIDevice\x12\x13\n\x0b\x64river_name\x18\x02 \x01(\t\x12\x11\n\tpool_name\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x04 \x01(\t\"j\n\x0f\x44ynamicResource\x12\x12\n\nclaim_name\x18\x02 \x01(\t\x12\x17\n\x0f\x63laim_namespace\x18\x03 \x01(\t\x12*\n\x0f\x63laim_resources\x18\x04 \x03(\x0b\x32\x11.v1.ClaimResource\"X\n\x0f\x43ontainerMemory\x12\x13\n\x0bmemory_type\x18\x01 \x01(\t\x12\x0c\n\x04size\x18\x02 \x01(\x04\x12\"\n\x08topology\x18\x03 \x01(\x0b\x32\x10.v1.TopologyInfo\"\xaf\x01\n\x12\x43ontainerResources\x12\x0c\n\x04name\x18\x01 \x01(\t\x12%\n\x07\x64\x65vices\x18\x02 \x03(\x0b\x32\x14.v1.ContainerDevices\x12\x0f\n\x07\x63pu_ids\x18\x03 \x03(\x03\x12#\n\x06memory\x18\x04 \x03(\x0b\x32\x13.v1.ContainerMemory\x12.\n\x11\x64ynamic_resources\x18\x05 \x03(\x0b\x32\x13.v1.DynamicResource\"[\n\x0cPodResources\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12*\n\ncontainers\x18\x03 \x03(\x0b\x32\x16.v1.ContainerResources\"\x19\n\x17ListPodResourcesRequest\"C\n\x18ListPodResourcesResponse\x12\'\n\rpod_resources\x18\x01 \x03(\x0b\x32\x10.v1.PodResources\"\x1d\n\x1b\x41llocatableResourcesRequest\"{\n\x1c\x41llocatableResourcesResponse\x12%\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x14.v1.ContainerDevices\x12\x0f\n\x07\x63pu_ids\x18\x02 \x03(\x03\x12#\n\x06memory\x18\x03 \x03(\x0b\x32\x13.v1.ContainerMemory\"A\n\x16GetPodResourcesRequest\x12\x10\n\x08pod_name\x18\x01 \x01(\t\x12\x15\n\rpod_namespace\x18\x02 \x01(\t\"B\n\x17GetPodResourcesResponse\x12\'\n\rpod_resources\x18\x01 \x01(\x0b\x32\x10.v1.PodResourcesb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13pod_resources.proto\x12\x02v1\"\x16\n\x08NUMANode\x12\n\n\x02ID\x18\x01 \x01(\x03\"+\n\x0cTopologyInfo\x12\x1b\n\x05nodes\x18\x01 \x03(\x0b\x32\x0c.v1.NUMANode\"a\n\x10\x43ontainerDevices\x12\x15\n\rresource_name\x18\x01 \x01(\t\x12\x12\n\ndevice_ids\x18\x02 \x03(\t\x12\"\n\x08topology\x18\x03 \x01(\x0b\x32\x10.v1.TopologyInfo\"\x19\n\tCDIDevice\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x94\x01\n\rClaimResource\x12\"\n\x0b\x63\x64i_devices\x18\x01 \x03(\x0b\x32\r.v1.CDIDevice\x12\x13\n\x0b\x64river_name\x18\x02 \x01(\t\x12\x11\n\tpool_name\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x04 \x01(\t\x12\x15\n\x08share_id\x18\x05 \x01(\tH\x00\x88\x01\x01\x42\x0b\n\t_share_id\"j\n\x0f\x44ynamicResource\x12\x12\n\nclaim_name\x18\x02 \x01(\t\x12\x17\n\x0f\x63laim_namespace\x18\x03 \x01(\t\x12*\n\x0f\x63laim_resources\x18\x04 \x03(\x0b\x32\x11.v1.ClaimResource\"X\n\x0f\x43ontainerMemory\x12\x13\n\x0bmemory_type\x18\x01 \x01(\t\x12\x0c\n\x04size\x18\x02 \x01(\x04\x12\"\n\x08topology\x18\x03 \x01(\x0b\x32\x10.v1.TopologyInfo\"\xaf\x01\n\x12\x43ontainerResources\x12\x0c\n\x04name\x18\x01 \x01(\t\x12%\n\x07\x64\x65vices\x18\x02 \x03(\x0b\x32\x14.v1.ContainerDevices\x12\x0f\n\x07\x63pu_ids\x18\x03 \x03(\x03\x12#\n\x06memory\x18\x04 \x03(\x0b\x32\x13.v1.ContainerMemory\x12.\n\x11\x64ynamic_resources\x18\x05 \x03(\x0b\x32\x13.v1.DynamicResource\"[\n\x0cPodResources\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12*\n\ncontainers\x18\x03 \x03(\x0b\x32\x16.v1.ContainerResources\"\x19\n\x17ListPodResourcesRequest\"C\n\x18ListPodResourcesResponse\x12\'\n\rpod_resources\x18\x01 \x03(\x0b\x32\x10.v1.PodResources\"\x1d\n\x1b\x41llocatableResourcesRequest\"{\n\x1c\x41llocatableResourcesResponse\x12%\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x14.v1.ContainerDevices\x12\x0f\n\x07\x63pu_ids\x18\x02 \x03(\x03\x12#\n\x06memory\x18\x03 \x03(\x0b\x32\x13.v1.ContainerMemory\"A\n\x16GetPodResourcesRequest\x12\x10\n\x08pod_name\x18\x01 \x01(\t\x12\x15\n\rpod_namespace\x18\x02 \x01(\t\"B\n\x17GetPodResourcesResponse\x12\'\n\rpod_resources\x18\x01 \x01(\x0b\x32\x10.v1.PodResourcesb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,26 +39,26 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CONTAINERDEVICES']._serialized_end=193
   _globals['_CDIDEVICE']._serialized_start=195
   _globals['_CDIDEVICE']._serialized_end=220
-  _globals['_CLAIMRESOURCE']._serialized_start=222
-  _globals['_CLAIMRESOURCE']._serialized_end=334
-  _globals['_DYNAMICRESOURCE']._serialized_start=336
-  _globals['_DYNAMICRESOURCE']._serialized_end=442
-  _globals['_CONTAINERMEMORY']._serialized_start=444
-  _globals['_CONTAINERMEMORY']._serialized_end=532
-  _globals['_CONTAINERRESOURCES']._serialized_start=535
-  _globals['_CONTAINERRESOURCES']._serialized_end=710
-  _globals['_PODRESOURCES']._serialized_start=712
-  _globals['_PODRESOURCES']._serialized_end=803
-  _globals['_LISTPODRESOURCESREQUEST']._serialized_start=805
-  _globals['_LISTPODRESOURCESREQUEST']._serialized_end=830
-  _globals['_LISTPODRESOURCESRESPONSE']._serialized_start=832
-  _globals['_LISTPODRESOURCESRESPONSE']._serialized_end=899
-  _globals['_ALLOCATABLERESOURCESREQUEST']._serialized_start=901
-  _globals['_ALLOCATABLERESOURCESREQUEST']._serialized_end=930
-  _globals['_ALLOCATABLERESOURCESRESPONSE']._serialized_start=932
-  _globals['_ALLOCATABLERESOURCESRESPONSE']._serialized_end=1055
-  _globals['_GETPODRESOURCESREQUEST']._serialized_start=1057
-  _globals['_GETPODRESOURCESREQUEST']._serialized_end=1122
-  _globals['_GETPODRESOURCESRESPONSE']._serialized_start=1124
-  _globals['_GETPODRESOURCESRESPONSE']._serialized_end=1190
+  _globals['_CLAIMRESOURCE']._serialized_start=223
+  _globals['_CLAIMRESOURCE']._serialized_end=371
+  _globals['_DYNAMICRESOURCE']._serialized_start=373
+  _globals['_DYNAMICRESOURCE']._serialized_end=479
+  _globals['_CONTAINERMEMORY']._serialized_start=481
+  _globals['_CONTAINERMEMORY']._serialized_end=569
+  _globals['_CONTAINERRESOURCES']._serialized_start=572
+  _globals['_CONTAINERRESOURCES']._serialized_end=747
+  _globals['_PODRESOURCES']._serialized_start=749
+  _globals['_PODRESOURCES']._serialized_end=840
+  _globals['_LISTPODRESOURCESREQUEST']._serialized_start=842
+  _globals['_LISTPODRESOURCESREQUEST']._serialized_end=867
+  _globals['_LISTPODRESOURCESRESPONSE']._serialized_start=869
+  _globals['_LISTPODRESOURCESRESPONSE']._serialized_end=936
+  _globals['_ALLOCATABLERESOURCESREQUEST']._serialized_start=938
+  _globals['_ALLOCATABLERESOURCESREQUEST']._serialized_end=967
+  _globals['_ALLOCATABLERESOURCESRESPONSE']._serialized_start=969
+  _globals['_ALLOCATABLERESOURCESRESPONSE']._serialized_end=1092
+  _globals['_GETPODRESOURCESREQUEST']._serialized_start=1094
+  _globals['_GETPODRESOURCESREQUEST']._serialized_end=1159
+  _globals['_GETPODRESOURCESRESPONSE']._serialized_start=1161
+  _globals['_GETPODRESOURCESRESPONSE']._serialized_end=1227
 # @@protoc_insertion_point(module_scope)

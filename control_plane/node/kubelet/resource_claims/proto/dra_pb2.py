@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\tdra.proto\x12\x03\x64ra\"5\n\x05\x43laim\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0b\n\x03uid\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"_\n\x06\x44\x65vice\x12\x15\n\rrequest_names\x18\x01 \x03(\t\x12\x11\n\tpool_name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x03 \x01(\t\x12\x16\n\x0e\x63\x64i_device_ids\x18\x04 \x03(\t\"9\n\x1bNodePrepareResourcesRequest\x12\x1a\n\x06\x63laims\x18\x01 \x03(\x0b\x32\n.dra.Claim\"J\n\x1bNodePrepareResourceResponse\x12\x1c\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x0b.dra.Device\x12\r\n\x05\x65rror\x18\x02 \x01(\t\"\xae\x01\n\x1cNodePrepareResourcesResponse\x12=\n\x06\x63laims\x18\x01 \x03(\x0b\x32-.dra.NodePrepareResourcesResponse.ClaimsEntry\x1aO\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12/\n\x05value\x18\x02 \x01(\x0b\x32 .dra.NodePrepareResourceResponse:\x02\x38\x01\";\n\x1dNodeUnprepareResourcesRequest\x12\x1a\n\x06\x63laims\x18\x01 \x03(\x0b\x32\n.dra.Claim\".\n\x1dNodeUnprepareResourceResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\"\xb4\x01\n\x1eNodeUnprepareResourcesResponse\x12?\n\x06\x63laims\x18\x01 \x03(\x0b\x32/.dra.NodeUnprepareResourcesResponse.ClaimsEntry\x1aQ\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x31\n\x05value\x18\x02 \x01(\x0b\x32\".dra.NodeUnprepareResourceResponse:\x02\x38\x01\":\n\x10\x44\x65viceIdentifier\x12\x11\n\tpool_name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x02 \x01(\t\"\x97\x01\n\x0c\x44\x65viceHealth\x12%\n\x06\x64\x65vice\x18\x01 \x01(\x0b\x32\x15.dra.DeviceIdentifier\x12\x0e\n\x06health\x18\x02 \x01(\x05\x12\x19\n\x11last_updated_time\x18\x03 \x01(\x03\x12$\n\x1chealth_check_timeout_seconds\x18\x04 \x01(\x03\x12\x0f\n\x07message\x18\x05 \x01(\t\"@\n\x1aNodeWatchResourcesResponse\x12\"\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x11.dra.DeviceHealthb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\tdra.proto\x12\x03\x64ra\"5\n\x05\x43laim\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0b\n\x03uid\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"\x83\x01\n\x06\x44\x65vice\x12\x15\n\rrequest_names\x18\x01 \x03(\t\x12\x11\n\tpool_name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x03 \x01(\t\x12\x16\n\x0e\x63\x64i_device_ids\x18\x04 \x03(\t\x12\x15\n\x08share_id\x18\x05 \x01(\tH\x00\x88\x01\x01\x42\x0b\n\t_share_id\"9\n\x1bNodePrepareResourcesRequest\x12\x1a\n\x06\x63laims\x18\x01 \x03(\x0b\x32\n.dra.Claim\"J\n\x1bNodePrepareResourceResponse\x12\x1c\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x0b.dra.Device\x12\r\n\x05\x65rror\x18\x02 \x01(\t\"\xae\x01\n\x1cNodePrepareResourcesResponse\x12=\n\x06\x63laims\x18\x01 \x03(\x0b\x32-.dra.NodePrepareResourcesResponse.ClaimsEntry\x1aO\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12/\n\x05value\x18\x02 \x01(\x0b\x32 .dra.NodePrepareResourceResponse:\x02\x38\x01\";\n\x1dNodeUnprepareResourcesRequest\x12\x1a\n\x06\x63laims\x18\x01 \x03(\x0b\x32\n.dra.Claim\".\n\x1dNodeUnprepareResourceResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\"\xb4\x01\n\x1eNodeUnprepareResourcesResponse\x12?\n\x06\x63laims\x18\x01 \x03(\x0b\x32/.dra.NodeUnprepareResourcesResponse.ClaimsEntry\x1aQ\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x31\n\x05value\x18\x02 \x01(\x0b\x32\".dra.NodeUnprepareResourceResponse:\x02\x38\x01\":\n\x10\x44\x65viceIdentifier\x12\x11\n\tpool_name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65vice_name\x18\x02 \x01(\t\"\x97\x01\n\x0c\x44\x65viceHealth\x12%\n\x06\x64\x65vice\x18\x01 \x01(\x0b\x32\x15.dra.DeviceIdentifier\x12\x0e\n\x06health\x18\x02 \x01(\x05\x12\x19\n\x11last_updated_time\x18\x03 \x01(\x03\x12$\n\x1chealth_check_timeout_seconds\x18\x04 \x01(\x03\x12\x0f\n\x07message\x18\x05 \x01(\t\"@\n\x1aNodeWatchResourcesResponse\x12\"\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x11.dra.DeviceHealthb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,28 +37,28 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NODEUNPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_options = b'8\001'
   _globals['_CLAIM']._serialized_start=18
   _globals['_CLAIM']._serialized_end=71
-  _globals['_DEVICE']._serialized_start=73
-  _globals['_DEVICE']._serialized_end=168
-  _globals['_NODEPREPARERESOURCESREQUEST']._serialized_start=170
-  _globals['_NODEPREPARERESOURCESREQUEST']._serialized_end=227
-  _globals['_NODEPREPARERESOURCERESPONSE']._serialized_start=229
-  _globals['_NODEPREPARERESOURCERESPONSE']._serialized_end=303
-  _globals['_NODEPREPARERESOURCESRESPONSE']._serialized_start=306
-  _globals['_NODEPREPARERESOURCESRESPONSE']._serialized_end=480
-  _globals['_NODEPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_start=401
-  _globals['_NODEPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_end=480
-  _globals['_NODEUNPREPARERESOURCESREQUEST']._serialized_start=482
-  _globals['_NODEUNPREPARERESOURCESREQUEST']._serialized_end=541
-  _globals['_NODEUNPREPARERESOURCERESPONSE']._serialized_start=543
-  _globals['_NODEUNPREPARERESOURCERESPONSE']._serialized_end=589
-  _globals['_NODEUNPREPARERESOURCESRESPONSE']._serialized_start=592
-  _globals['_NODEUNPREPARERESOURCESRESPONSE']._serialized_end=772
-  _globals['_NODEUNPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_start=691
-  _globals['_NODEUNPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_end=772
-  _globals['_DEVICEIDENTIFIER']._serialized_start=774
-  _globals['_DEVICEIDENTIFIER']._serialized_end=832
-  _globals['_DEVICEHEALTH']._serialized_start=835
-  _globals['_DEVICEHEALTH']._serialized_end=986
-  _globals['_NODEWATCHRESOURCESRESPONSE']._serialized_start=988
-  _globals['_NODEWATCHRESOURCESRESPONSE']._serialized_end=1052
+  _globals['_DEVICE']._serialized_start=74
+  _globals['_DEVICE']._serialized_end=205
+  _globals['_NODEPREPARERESOURCESREQUEST']._serialized_start=207
+  _globals['_NODEPREPARERESOURCESREQUEST']._serialized_end=264
+  _globals['_NODEPREPARERESOURCERESPONSE']._serialized_start=266
+  _globals['_NODEPREPARERESOURCERESPONSE']._serialized_end=340
+  _globals['_NODEPREPARERESOURCESRESPONSE']._serialized_start=343
+  _globals['_NODEPREPARERESOURCESRESPONSE']._serialized_end=517
+  _globals['_NODEPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_start=438
+  _globals['_NODEPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_end=517
+  _globals['_NODEUNPREPARERESOURCESREQUEST']._serialized_start=519
+  _globals['_NODEUNPREPARERESOURCESREQUEST']._serialized_end=578
+  _globals['_NODEUNPREPARERESOURCERESPONSE']._serialized_start=580
+  _globals['_NODEUNPREPARERESOURCERESPONSE']._serialized_end=626
+  _globals['_NODEUNPREPARERESOURCESRESPONSE']._serialized_start=629
+  _globals['_NODEUNPREPARERESOURCESRESPONSE']._serialized_end=809
+  _globals['_NODEUNPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_start=728
+  _globals['_NODEUNPREPARERESOURCESRESPONSE_CLAIMSENTRY']._serialized_end=809
+  _globals['_DEVICEIDENTIFIER']._serialized_start=811
+  _globals['_DEVICEIDENTIFIER']._serialized_end=869
+  _globals['_DEVICEHEALTH']._serialized_start=872
+  _globals['_DEVICEHEALTH']._serialized_end=1023
+  _globals['_NODEWATCHRESOURCESRESPONSE']._serialized_start=1025
+  _globals['_NODEWATCHRESOURCESRESPONSE']._serialized_end=1089
 # @@protoc_insertion_point(module_scope)

@@ -177,6 +177,13 @@ class Drivers:
             await plugin.notify_registration_status(problem)
         except client.DriverError as error:
             log.info("%s does not respond: %s", path, error)
+            if entry.driver:
+                # The plugin has not learned that it is registered, and may wait for that forever.
+                registered_socket, entry.driver = msgspec.structs.replace(entry), ""
+                await self._run_logging_errors(
+                    self._deregister_socket(registered_socket),
+                    f"cannot deregister {registered_socket.driver}",
+                )
         finally:
             await plugin.close()
         if entry.driver:

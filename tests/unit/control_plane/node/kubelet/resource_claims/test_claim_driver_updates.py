@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.devices import pod_resources
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 from control_plane.node.kubelet.volumes.csi import registration
@@ -63,14 +64,15 @@ async def node() -> AsyncIterator[Any]:
     with tempfile.TemporaryDirectory() as directory:  # short enough for socket paths
         root = Path(directory)
         claims, unused = claim_manager(root), Any
-        watcher = registration.Drivers(directory, unused, FakeClock(), lambda _: 0, {"DRAPlugin": claims})
+        clock = FakeClock()
+        watcher = registration.Drivers(directory, unused, clock, lambda _: 0, {"DRAPlugin": claims})
         old, new = ClaimDriver(root), ClaimDriver(root)
         new._socket = new._socket.with_name("new.sock")
         new._registration = new._registration.with_name("new-reg.sock")
         for instance in (old, new):
             instance.start()
             await watcher.scan_sockets()
-        yield SimpleNamespace(claims=claims, watcher=watcher, old=old, new=new)
+        yield SimpleNamespace(claims=claims, watcher=watcher, clock=clock, old=old, new=new)
         await claims.forget(NAME)
         old.stop()
         new.stop()
@@ -132,3 +134,36 @@ async def test_recreated_resource_claim_waits_until_predecessor_is_unprepared(
     await node.claims.release("u")
     await node.claims.prepare(successor)
     assert [call for call, _ in node.new.calls] == ["prepare", "unprepare", "prepare"]
+
+
+async def test_plugin_registration_is_retried_if_the_plugin_missed_its_result(node: Any) -> None:
+    node.old.stop()
+    node.new.stop()
+    await node.watcher.scan_sockets()
+    node.new.registration_statuses.clear()
+    node.new.fails_notifications = True
+    node.new.start()
+    await node.watcher.scan_sockets()
+    with pytest.raises(ClaimError, match="is not registered"):
+        await node.claims.prepare(POD)
+    node.new.fails_notifications = False
+    await node.clock.advance(1)
+    await node.watcher.scan_sockets()
+    assert [status.plugin_registered for status in node.new.registration_statuses] == [True]
+    await node.claims.prepare(POD)
+
+
+@pytest.mark.parametrize("share_id", ["share-1", None])
+async def test_pod_resources_report_share_id_after_kubelet_restart(
+    node: Any, tmp_path: Path, share_id: str | None
+) -> None:
+    node.new.share_id = share_id
+    before = claim_manager(tmp_path)
+    await before.register(NAME, str(node.new._socket), ["v1.DRAPlugin"])
+    await before.prepare(POD)
+    await before.forget(NAME)
+    container = {"name": "app", "resources": {"claims": [{"name": "c", "request": "big"}]}}
+    pod = {**POD, "spec": {**POD["spec"], "containers": [container]}}
+    [(claim, devices)] = claim_manager(tmp_path).of_container(pod, "app")
+    [device] = pod_resources._dynamic_resource_message(claim, devices).claim_resources
+    assert (device.share_id if device.HasField("share_id") else None) == share_id

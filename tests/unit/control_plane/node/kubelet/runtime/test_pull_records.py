@@ -110,6 +110,22 @@ def test_allowlisted_images_skip_credential_verification(pattern: str, listed: b
 
 
 @pytest.mark.parametrize(
+    ("pattern", "image", "listed"),
+    [
+        ("alpine", "alpine:3", True),
+        ("team/app", "team/app@sha256:" + "0" * 64, True),
+        ("team/*", "team/app:1", True),
+        ("docker.io/library/alpine", "alpine", True),
+        ("alpine", "registry.example/alpine", False),
+    ],
+)
+def test_allowlist_matches_short_image_names(pattern: str, image: str, listed: bool) -> None:
+    assert not credential_verification.allowlist_entry_error(pattern)
+    verify = credential_verification.build_verifier("NeverVerifyAllowlistedImages", [pattern])
+    assert verify(image, False) is not listed
+
+
+@pytest.mark.parametrize(
     "pattern", ["", "*", "/*", "a.example/*/b", "a.example/b*", "a.example/b:1", "a.example/", " a.example/b"]
 )
 def test_invalid_allowlist_pattern_is_rejected(pattern: str) -> None:

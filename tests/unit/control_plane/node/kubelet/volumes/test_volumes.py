@@ -118,6 +118,14 @@ def test_atomic_writer_swaps_all_files_and_removes_old_names(tmp_path: Path) -> 
     assert not (tmp_path / first).exists()
 
 
+def test_atomic_writer_gives_symlink_the_owner_of_its_file(tmp_path: Path) -> None:
+    """With fs.protected_symlinks, only its owner can follow a link in a sticky, world-writable volume."""
+    user = 1234 if os.geteuid() == 0 else os.geteuid()
+    payload = {"token": File(b"1", 0o600, user), "dir/token": File(b"1", 0o600, user), "ca": File(b"", 0o644)}
+    atomic_writer.write(str(tmp_path), payload)
+    assert [(tmp_path / name).lstat().st_uid for name in ("token", "dir", "ca")] == [user, user, os.geteuid()]
+
+
 @pytest.mark.parametrize("path", ["", "/etc/passwd", "a/../../b", "..data/x"])
 def test_atomic_writer_rejects_path_outside_volume(path: str, tmp_path: Path) -> None:
     with pytest.raises(atomic_writer.PathError):
