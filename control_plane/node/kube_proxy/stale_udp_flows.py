@@ -8,14 +8,15 @@ Source: k8s.io/kubernetes/pkg/proxy/conntrack/cleanup.go.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from control_plane.component_base import subprocesses
-from control_plane.node.kube_proxy import metrics
+from control_plane.node.kube_proxy import conntrack_netlink, metrics
 from control_plane.node.kube_proxy.services import Backends, ServicePort
 
 log = logging.getLogger(__name__)
@@ -25,8 +26,11 @@ Peer = tuple[str, int]
 #: Maps each frontend to its serving endpoints.
 Frontends = dict[Peer, frozenset[Peer]]
 
-#: Captures a flow's original destination and its reply source.
-_FLOW: Final = re.compile(rb"dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+)")
+#: Captures a flow's original destination, its reply tuple and the rest of its line.
+_FLOW: Final = re.compile(
+    rb"dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)(.*)"
+)
+_ZONE: Final = re.compile(rb" zone(?:-reply)?=(\d+)")
 
 
 def udp_frontends(
@@ -49,14 +53,24 @@ def udp_frontends(
 
 def find_stale_flows(listing: bytes, desired: Mapping[Peer, frozenset[Peer]]) -> list[tuple[Peer, Peer]]:
     """Returns the stale (frontend, endpoint) pairs in ``conntrack -L`` output."""
-    flows = set()
+    return sorted(
+        {(frontend, (flow.source, flow.source_port)) for frontend, flow in _stale_entries(listing, desired)}
+    )
+
+
+def _stale_entries(
+    listing: bytes, desired: Mapping[Peer, frozenset[Peer]]
+) -> Iterator[tuple[Peer, conntrack_netlink.ReplyTuple]]:
     for match in _FLOW.finditer(listing):
         frontend = match[1].decode(), int(match[2])
         serving_endpoints = desired.get(frontend)
-        reply_source = match[3].decode(), int(match[4])
+        reply_source = match[3].decode(), int(match[5])
         if serving_endpoints is not None and reply_source not in serving_endpoints:
-            flows.add((frontend, reply_source))
-    return sorted(flows)
+            zone = int(zone_match[1]) if (zone_match := _ZONE.search(match[7])) else 0
+            yield (
+                frontend,
+                conntrack_netlink.ReplyTuple(*reply_source, match[4].decode(), int(match[6]), zone),
+            )
 
 
 async def delete_stale_flows(family: str, desired: Mapping[Peer, frozenset[Peer]]) -> bool:
@@ -65,23 +79,14 @@ async def delete_stale_flows(family: str, desired: Mapping[Peer, frozenset[Peer]
     start = time.perf_counter()
     try:
         listing = await subprocesses.run("conntrack", "-L", *protocol)
-        for (address, port), (ip, port_number) in find_stale_flows(listing, desired):
-            await _delete_conntrack_entries(
-                *protocol,
-                *("--orig-dst", address, "--orig-port-dst", str(port)),
-                *("--reply-src", ip, "--reply-port-src", str(port_number)),
-            )
-    except subprocesses.CommandError as error:
+        await _delete_conntrack_entries([flow for _, flow in _stale_entries(listing, desired)])
+    except (subprocesses.CommandError, OSError) as error:
         log.warning("stale UDP flows could not be removed: %s", error)
         return False
     metrics.CONNTRACK_SECONDS.labels(metrics.IP_FAMILIES[family]).observe(time.perf_counter() - start)
     return True
 
 
-async def _delete_conntrack_entries(*arguments: str) -> None:
-    try:
-        await subprocesses.run("conntrack", "-D", *arguments)
-    except subprocesses.CommandError as error:
-        # Exit code 1 with "0 flow entries" means that they have already expired.
-        if "0 flow entries" not in error.stderr:
-            raise
+async def _delete_conntrack_entries(flows: Collection[conntrack_netlink.ReplyTuple]) -> None:
+    if flows:
+        await asyncio.to_thread(conntrack_netlink.delete_udp_flows, flows)

@@ -41,7 +41,7 @@ class InstalledTable(msgspec.Struct, frozen=True):
 
 
 def parse_installed_table(listings: list[dict[str, Any]]) -> InstalledTable:
-    """Parses the ``nft -j`` listings of a family's chains, maps and sets."""
+    """Parses the ``nft -j`` listing of the table's chains, maps and sets."""
     names_by_kind: dict[str, list[str]] = {"chain": [], "map": [], "set": []}
     for item in listings:
         for object_type, names in names_by_kind.items():

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import shutil
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, TypedDict
 
 import msgspec
 
@@ -26,6 +26,15 @@ log = logging.getLogger(__name__)
 #: Pseudo-Service keys for the node's rules and for an earlier process's leftovers.
 _NODE_RULES_KEY = ObjectKey("", "")
 _LEFTOVER_RULES_KEY = ObjectKey("", "left")
+_LIST_TIMEOUT_SECONDS = 600.0
+
+
+class _ListedObject(TypedDict, total=False):
+    """An item of nft's JSON listing. Rules, which are most of it, are not decoded."""
+
+    chain: dict[str, Any]
+    map: dict[str, Any]
+    set: dict[str, Any]
 
 
 class NftablesRules:
@@ -117,12 +126,17 @@ class NftablesRules:
                 self._desired_rulesets.pop(key, None)
         return dirty_keys
 
-    async def _installed_table(self) -> table.InstalledTable:
-        listings: list[dict[str, Any]] = []
-        for object_type in ("chains", "maps", "sets"):
-            output = await subprocesses.run("nft", "-j", "-t", "list", object_type, self._family)
-            listings += msgspec.json.decode(output)["nftables"]
-        return table.parse_installed_table(listings)
+    async def _installed_table(self) -> table.InstalledTable | None:
+        """Lists only our table, because nft can crash on sets that a newer version has created in others."""
+        command = ("nft", "-j", "-t", "list", "table", self._family, table.TABLE)
+        try:
+            output = await subprocesses.run(*command, timeout=_LIST_TIMEOUT_SECONDS)
+        except subprocesses.CommandError:
+            if await self.is_installed():
+                raise
+            return None
+        listing = msgspec.json.decode(output, type=dict[str, list[_ListedObject]])["nftables"]
+        return table.parse_installed_table([dict(item) for item in listing if item])
 
     @staticmethod
     async def remove(family: str) -> None:
