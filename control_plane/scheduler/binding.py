@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from control_plane.api.errors import StatusError, is_conflict
 from control_plane.client.request_slots import reacquire, release_if_slow
 from control_plane.client.rest import Unavailable
+from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.custom_plugins import PluginError
@@ -104,8 +105,9 @@ class Binder:
         self._device_binder = devices
         self._extenders = extenders
         self._assumed_node_by_uid: dict[str, str] = {}
-        #: The assumed pods that wait for volumes, devices or permit plugins.
-        self._pre_bind_pod_uids: set[str] = set()
+        #: The assumed pods that wait for volumes, devices or permit plugins, each with an event that
+        #: ends the wait for permit plugins.
+        self._pre_bind_pods: dict[str, asyncio.Event] = {}
 
     def is_assumed(self, uid: str) -> bool:
         """Returns whether the pod is counted on a node before the API server has confirmed it."""
@@ -146,7 +148,7 @@ class Binder:
             return self._assumed_node_by_uid.get(info.uid) == node and node in self.table.row_by_node_name
 
         self.bind_semaphore.release()
-        self._pre_bind_pod_uids.add(info.uid)
+        abandoned_event = self._pre_bind_pods[info.uid] = asyncio.Event()
         try:
             await self._nominate_node(info, node)
             with ExtensionPoint("PreBind", info.scheduler_name):
@@ -159,16 +161,12 @@ class Binder:
                         self.pod_writer.record_event(info, "Normal", "BindingConditionsPending", message)
                     seconds = arguments.dynamic_resources.binding_timeout_seconds
                     await self._device_binder.bind(devices, info, is_still_assumed_on_node, seconds)
-            with ExtensionPoint("Permit", info.scheduler_name) as extension_point:
-                for plugin in self._permit_plugins.get(info.scheduler_name, ()):
-                    if reason := await plugin.permit(info, node):
-                        extension_point.status = "Unschedulable"
-                        raise NotPermitted(f"{plugin.name}: {reason}")
+            await tasks.first(self._run_permit_plugins(info, node), abandoned_event.wait())
         except (VolumesNotBound, DevicesNotBound):
             if is_still_assumed_on_node():
                 raise
         finally:
-            self._pre_bind_pod_uids.discard(info.uid)
+            self._pre_bind_pods.pop(info.uid, None)
             if plan is not None:
                 self._volume_binder.release_volumes(plan)
             if devices is not None:
@@ -180,6 +178,13 @@ class Binder:
             raise _BindingAbandoned("preempted by DefaultPreemption")
         if plan is not None:
             self._volume_binder.check_pv_node_affinity(info, self.table, node)
+
+    async def _run_permit_plugins(self, info: PodInfo, node: str) -> None:
+        with ExtensionPoint("Permit", info.scheduler_name) as extension_point:
+            for plugin in self._permit_plugins.get(info.scheduler_name, ()):
+                if reason := await plugin.permit(info, node):
+                    extension_point.status = "Unschedulable"
+                    raise NotPermitted(f"{plugin.name}: {reason}")
 
     async def _nominate_node(self, info: PodInfo, node: str) -> None:
         """Nominates the node of a pod that must wait, for autoscalers and for the next leader."""
@@ -223,6 +228,8 @@ class Binder:
     def _forget_assumed_pod(self, uid: str) -> None:
         if self._assumed_node_by_uid.pop(uid, None) is not None:
             self.table.remove_pod(uid)
+            if uid in self._pre_bind_pods:
+                self._pre_bind_pods[uid].set()
             # Other pods may have been rejected because of the capacity that was just freed.
             self.queue.requeue_unschedulable_pods()
 
@@ -295,7 +302,7 @@ class Binder:
         """
         for nominated_pod in self.nominations.lower_priority_pods(info, candidate.node):
             # These pods may no longer fit on the node, so they are retried immediately.
-            self.nominations.put(nominated_pod, "")
+            self._decider.clear_nomination(nominated_pod)
             try:
                 await self.pod_writer.write_nominated_node(nominated_pod)
             except (StatusError, Unavailable) as error:
@@ -309,7 +316,7 @@ class Binder:
             if self.queue.get(nominated_pod.uid) is not None:
                 self.queue.add(nominated_pod)
         for victim in candidate.victims:
-            if victim.uid in self._pre_bind_pod_uids and not victim.group:
+            if victim.uid in self._pre_bind_pods and not victim.group:
                 # It runs nowhere yet, so it only has to be scheduled again.
                 self._forget_assumed_pod(victim.uid)
                 self._volume_binder.wake()

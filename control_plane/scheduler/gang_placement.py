@@ -161,7 +161,8 @@ class GangPlacer:
         units = self._gangs.victim_units(gang, preemption.parse_pdbs(self._list_pdbs()))
         selected_units = select_victims(self._binder.table, units, gang_fits)
         for item, node in zip(items, expected_nodes if selected_units else [""] * len(items), strict=True):
-            self._binder.nominations.put(item.info, node)
+            if self._binder.nominations.put(item.info, node):
+                self._binder.queue.requeue_unschedulable_pods()
         return selected_units
 
     async def update_pod_group_status(self, info: PodInfo, decision: Decision) -> None:

@@ -25,13 +25,20 @@ class Nominations:
         self._node_table = table
         self._nominated_pods: dict[str, PodInfo] = {}
 
-    def put(self, info: PodInfo, node: str) -> None:
-        """Nominates a node for the pod. An empty name clears the nomination."""
+    def put(self, info: PodInfo, node: str) -> bool:
+        """Nominates a node for the pod. An empty name clears the nomination.
+
+        Returns whether an earlier nomination ended, moved or now has another version of the pod. Any of these
+        can make other pods schedulable.
+        """
+        previous = self._nominated_pods.get(info.uid)
+        has_changed = previous is not None and (previous is not info or previous.nominated_node != node)
         info.nominated_node = node
         if node:
             self._nominated_pods[info.uid] = info
         else:
             self.remove_nomination(info.uid)
+        return has_changed
 
     def remove_nomination(self, uid: str) -> bool:
         """Forgets a bound or deleted pod, and returns whether it had a nomination."""

@@ -246,12 +246,15 @@ class Scheduler:
             nominated_node = existing_item.info.nominated_node
         if existing_item is not None and _is_equivalent_for_scheduling(existing_item.info.pod, pod):
             existing_item.info.update_pod_object(pod)
-            self._nominations.put(existing_item.info, nominated_node)
+            if self._nominations.put(existing_item.info, nominated_node):
+                self.queue.requeue_unschedulable_pods()
             return
         known_pod = existing_item.info.pod if existing_item is not None else {}
         info = parse(pod)
-        self._nominations.put(info, nominated_node)
+        has_freed_node = self._nominations.put(info, nominated_node)
         self.queue.add(info)
+        if has_freed_node:
+            self.queue.requeue_unschedulable_pods()
         if existing_item is not None and _claim_statuses(known_pod) != _claim_statuses(pod):
             # The pod's claims now exist, but an attempt in flight could still mark it as unschedulable.
             self.queue.retry_without_backoff(uid)

@@ -212,6 +212,11 @@ class Decider:
                 raise PluginError(PLUGIN, "filter", TIMED_OUT)
             message = f"0/{len(self.table)} nodes are available: {_format_reason_counts(result.reasons)}."
             return Decision("", message, result)
+        if skipped_count := result.reasons.get(TIMED_OUT):
+            # The time limit covers all nodes. As an error, it could keep pods out of a large cluster forever.
+            log.warning(
+                "pod %s/%s: %d node(s) skipped: %s", info.namespace, info.name, skipped_count, TIMED_OUT
+            )
         if info.nominated_node:
             row = self.table.row_by_node_name.get(info.nominated_node)
             if row is not None and result.fits[row]:
@@ -311,7 +316,8 @@ class Decider:
                 decision, message=f"{decision.message} preemption: no candidate node for preemption"
             )
         VICTIMS.observe(len(best_candidate.victims))
-        self._nominations.put(info, best_candidate.node)
+        if self._nominations.put(info, best_candidate.node):
+            self._on_capacity_freed()
         return msgspec.structs.replace(decision, preempted=best_candidate)
 
     # --- extenders

@@ -69,6 +69,12 @@ class DevicesNotBound(Exception):
     """The pod's devices could not be bound, so it must be scheduled again."""
 
 
+def _require_allocation(claim: Object) -> None:
+    """Raises DevicesNotBound if the claim was deallocated, as it can be when another pod stops using it."""
+    if resource_claims.allocation_of(claim) is None:
+        raise DevicesNotBound(f"claim {key_of(claim)} got deallocated elsewhere in the meantime")
+
+
 class DeviceBinder:
     """Reserves, binds and releases the devices of scheduled pods.
 
@@ -206,6 +212,7 @@ class DeviceBinder:
         return [*self.devices.claims_of(info), *self._claim_informer.lister.by_index(_BY_POD, info.uid)]
 
     def _is_claim_ready(self, claim: Object) -> bool:
+        _require_allocation(claim)
         state = check_binding_conditions(claim)
         if state:
             raise DevicesNotBound(state)
@@ -219,10 +226,9 @@ class DeviceBinder:
                 claim = await identity.reread(self._client, RESOURCE_CLAIMS, claim)
             if is_deleting(claim):
                 raise DevicesNotBound(f"claim {key_of(claim)} got deleted in the meantime")
-            if (
-                allocation is not None
-                and (stored_allocation := resource_claims.allocation_of(claim)) is not None
-            ):
+            if allocation is None:
+                _require_allocation(claim)
+            elif (stored_allocation := resource_claims.allocation_of(claim)) is not None:
                 if _allocation_identity(stored_allocation) != _allocation_identity(allocation):
                     raise DevicesNotBound(f"claim {key_of(claim)} got allocated elsewhere in the meantime")
                 allocation = None  # Another pod of the PodGroup has written it.

@@ -104,6 +104,8 @@ class Faulty:
 
     async def permit(self, pod: Any, node: str) -> str:
         await asyncio.sleep(0)
+        if "wait" in pod.annotations:
+            await asyncio.Event().wait()
         if self.args.get("permit") == "raise":
             raise OSError("no answer")
         return str(pod.annotations.get("hold", ""))
@@ -211,3 +213,16 @@ async def test_example_plugin_keeps_racks_within_cpu_budget(monkeypatch: pytest.
         cluster.pod("later", cpu="1", annotations={"example.com/not-before": "2999-01-01T00:00:00+00:00"})
         assert await cluster.scheduled_node("later") == ""
         assert "RackBudget: not before 2999" in cluster.scheduled_condition("later")["message"]
+
+
+@pytest.mark.usefixtures("installed_plugins")
+async def test_pod_preempted_while_waiting_for_permit_is_requeued_at_once() -> None:
+    cluster = Cluster()
+    cluster.node("n1")
+    async with running_scheduler(cluster, own=[plugin("Faulty", "permit")]) as scheduler:
+        cluster.pod("low", annotations={"wait": ""})
+        assert await cluster.scheduled_node("low") == ""
+        cluster.pod("high", priority=5)
+        assert await cluster.scheduled_node("high") == "n1"
+        assert scheduler.queue.pending_pod_counts()["backoff"] == 1
+        assert "preempted" in cluster.scheduled_condition("low")["message"]

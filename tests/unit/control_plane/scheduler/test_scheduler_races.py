@@ -211,3 +211,44 @@ async def test_slow_webhook_in_one_namespace_does_not_stop_scheduling(verb, cpu,
         assert await cluster.scheduled_node("other")
         await cluster.clock.advance(40)
         assert scheduler._binder.bind_semaphore._value == free_slots
+
+
+def nominate(cluster, name, node):
+    pod = cluster.get_pod(name)
+    cluster.store(PODS, {**pod, "status": {**pod.get("status", {}), "nominatedNodeName": node}})
+
+
+@pytest.mark.parametrize("change", ["cleared", "moved", "relabeled"])
+async def test_pod_is_retried_when_the_nominated_pod_in_its_way_changes(change):
+    cluster = Cluster()
+    cluster.node("n1")
+    cluster.pod("nominee", cpu="1", labels={"app": "a"}, priority=5, schedulingGates=[{"name": "gate"}])
+    nominate(cluster, "nominee", "n1")
+    term = {"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"}
+    affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
+    async with running_scheduler(cluster):
+        cluster.pod("p", cpu="1", affinity=affinity)
+        assert await cluster.scheduled_node("p") == ""
+        if change == "relabeled":
+            nominee = cluster.get_pod("nominee")
+            cluster.store(PODS, {**nominee, "metadata": {**nominee["metadata"], "labels": {}}})
+        else:
+            nominate(cluster, "nominee", "n2" if change == "moved" else "")
+        assert await cluster.scheduled_node("p") == "n1"
+
+
+async def test_pod_is_retried_when_preemption_moves_another_pods_nomination():
+    cluster = Cluster()
+    cluster.node("n1", cpu="2")
+    cluster.node("n2", cpu="3")
+    cluster.pod("victim", cpu="3", nodeName="n2", priority=1, **SLOW)
+    cluster.pod("nominee", cpu="3", priority=5, schedulingGates=[{"name": "gate"}])
+    nominate(cluster, "nominee", "n1")
+    async with running_scheduler(cluster) as scheduler:
+        cluster.pod("p", cpu="1")
+        assert await cluster.scheduled_node("p") == ""
+        # Only the nominee is retried, as it would be after its backoff.
+        scheduler.queue.get("u2").info.gated = False
+        scheduler.queue.recheck_gated_pod("u2")
+        assert await cluster.scheduled_node("p") == "n1"
+        assert cluster.nominated_node("nominee") == "n2"

@@ -12,6 +12,7 @@ from control_plane.api.resource_claims import EXTENDED_ANNOTATION, FINALIZER
 from control_plane.api.resources import DEVICE_CLASSES, RESOURCE_CLAIMS, RESOURCE_SLICES
 from control_plane.scheduler import resource_scores
 from control_plane.scheduler.custom_plugins import PluginError
+from control_plane.scheduler.devices.binder import DevicesNotBound
 from control_plane.scheduler.devices.claims import DevicePlan
 from control_plane.scheduler.devices.slices import DeviceId, Slices
 from control_plane.scheduler.filters import View
@@ -124,6 +125,41 @@ async def test_resource_claim_can_be_shared_while_first_pod_awaits_device_bindin
         await server.clock.advance(0)
         waiting.cancel()
         assert binder.devices.unschedulable_reason(pod_using_claim("b")) == ""
+
+
+@pytest.mark.parametrize("is_waiting", [False, True], ids=["before-reservation", "while-waiting"])
+async def test_pod_is_not_bound_if_its_resource_claim_is_deallocated_meanwhile(is_waiting):
+    server, first, second = ApiServer(), pod_using_claim("a"), pod_using_claim("b")
+
+    async def start_binding(plan, info):
+        task = asyncio.create_task(binder.bind(plan, info, lambda: True, 600))
+        await server.clock.advance(0)
+        return task
+
+    async with running_device_binder(server, bindingConditions=["Attached"]) as binder:
+        binding = await start_binding(reserve(binder, first), first)
+        shared_plan = reserve(binder, second)
+        if not is_waiting:
+            binding.cancel()
+        server.store(RESOURCE_CLAIMS, {**server.find(RESOURCE_CLAIMS, "c"), "status": {}})
+        await server.clock.advance(0)
+        if not is_waiting:
+            binding = await start_binding(shared_plan, second)
+        with pytest.raises(DevicesNotBound, match="got deallocated elsewhere"):
+            await binding
+        assert not server.find(RESOURCE_CLAIMS, "c")["status"]
+
+
+def test_prioritized_list_falls_back_from_and_to_all_devices():
+    world = DeviceCluster([resource_slice("a", device("x"), device("y"))])
+    every = {"name": "every", "deviceClassName": "gpu", "allocationMode": "All"}
+    many = {"name": "many", "deviceClassName": "gpu", "count": 3}
+    world.claim("c", {"name": "r", "firstAvailable": [many, every]})
+    assert world.allocated_devices("a").keys() == {"r/every"}
+    world.devices.allocated_devices.put("c", None)
+    world.devices.allocated_devices.put("other", allocation_of("a", "x"))
+    world.claim("c", {"name": "r", "firstAvailable": [every, {"name": "one", "deviceClassName": "gpu"}]})
+    assert world.allocated_devices("a") == {"r/one": "y"}
 
 
 async def test_gang_pods_share_new_resource_claim_allocation():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from control_plane.api.errors import internal_error
@@ -40,6 +42,28 @@ async def test_device_allocation_timeout_sends_pod_to_backoff() -> None:
             text,
         )
         assert scheduler.queue.pending_pod_counts()["backoff"] == 1
+
+
+async def test_nodes_skipped_after_device_allocation_timeout_are_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class ClusterWithPendingClaimUpdates(Cluster):
+        async def update(self, *_: object) -> None:
+            await asyncio.Event().wait()
+
+    cluster = ClusterWithPendingClaimUpdates()
+    cluster.store(DEVICE_CLASSES, {"metadata": {"name": "gpu"}, "spec": {}})
+    for node, count in (("a", 21), ("b", 20)):
+        cluster.node(node)
+        cluster.store(RESOURCE_SLICES, resource_slice(node, *(device(str(n)) for n in range(count))))
+    spec = {"devices": {"requests": [device_request("r", count=10), device_request("s", count=11)]}}
+    cluster.store(RESOURCE_CLAIMS, {"metadata": {"name": "c", "namespace": "d", "uid": "c"}, "spec": spec})
+    async with running_scheduler(cluster) as scheduler:
+        ticks = iter(range(10**6))
+        scheduler._device_binder.devices._timer = lambda: next(ticks) / 100
+        cluster.pod("p", resourceClaims=[{"name": "c", "resourceClaimName": "c"}])
+        await cluster.scheduled_node("p")
+    assert "pod d/p: 1 node(s) skipped: timed out trying to allocate devices" in caplog.messages
 
 
 @pytest.mark.parametrize("slow_request", ["deallocate", "unreserve"])
