@@ -67,6 +67,8 @@ def seconds_until_next_available(
 ) -> float | None:
     """Returns the seconds until the next ready pod becomes available, which triggers no event.
 
+    Call it before counting the available pods, or one that becomes available in between is missed by both.
+
     Source: FindMinNextPodAvailabilityCheck.
     """
     if not min_ready_seconds:

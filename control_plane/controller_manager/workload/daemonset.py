@@ -182,11 +182,12 @@ class DaemonSetController:
             # Users must see the shortfall. In a ``finally``, a failed write would replace a cancellation.
             await self._update_status(daemon_set, digest, observed=expectations_met)
             raise
-        await self._update_status(daemon_set, digest, observed=expectations_met)
         pods = self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
-        return seconds_until_next_available(
+        next_check_seconds = seconds_until_next_available(
             pods, int(daemon_set["spec"].get("minReadySeconds") or 0), self._clock.now()
         )
+        await self._update_status(daemon_set, digest, observed=expectations_met)
+        return next_check_seconds
 
     async def _construct_history(self, daemon_set: v1.DaemonSet) -> list[v1.ControllerRevision]:
         """Returns the revisions, each with a hash label, after merging those with the current template."""

@@ -154,15 +154,16 @@ class ReplicaSetController:
             is_deleting(pod) and not is_pod_terminated(pod) and selector.matches(labels_of(pod))
             for pod in self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(current_set))
         )
+        next_check_seconds = seconds_until_next_available(
+            active_pods, int(current_set["spec"].get("minReadySeconds") or 0), self._clock.now()
+        )
         await self._update_status(current_set, active_pods, terminating_count, failure)
         if failure is not None:
             try:
                 raise failure
             finally:
                 del failure  # Its traceback refers to this frame.
-        return seconds_until_next_available(
-            active_pods, int(current_set["spec"].get("minReadySeconds") or 0), self._clock.now()
-        )
+        return next_check_seconds
 
     async def _manage_replicas(self, owner: v1.ReplicaSet, active_pods: list[v1.Pod]) -> None:
         """Creates or deletes pods to reach ``spec.replicas``.

@@ -163,6 +163,9 @@ class StatefulSetController:
             # In a ``finally``, a failed write would replace a cancellation.
             await self._update_status(owner, sync_state.pods, *revision_names)
             raise
+        next_check_seconds = seconds_until_next_available(
+            sync_state.pods, statefulset_plan.min_ready_seconds(owner), self._clock.now()
+        )
         await self._update_status(owner, sync_state.pods, *revision_names)
         live_revisions = {
             name_of(current_revision),
@@ -170,9 +173,7 @@ class StatefulSetController:
             *(statefulset_plan.revision_name(pod) for pod in sync_state.pods),
         }
         await self._revision_history.truncate_history(owner, revisions, live_revisions)
-        return seconds_until_next_available(
-            sync_state.pods, statefulset_plan.min_ready_seconds(owner), self._clock.now()
-        )
+        return next_check_seconds
 
     async def _sync_replicas(self, sync_state: _SyncState) -> None:
         owner = sync_state.owner
