@@ -13,9 +13,13 @@ from tests.interruptions import cases
 from tests.interruptions.operations import OPERATIONS
 
 SEED = os.environ.get("INTERRUPTIONS_SEED", "1")
-SAMPLE = {"bad-setting": 2, "remove": 2, "restore": 1}
+SAMPLE = {"bad-setting": 1, "remove": 2, "restore": 1}
 """The number of random cases of each operation in CI."""
-REGRESSIONS = ("bad-setting|cp1 unit kube-proxy #2|after|new",)
+REGRESSIONS = (
+    "bad-setting|cp1 rollout revert #1|before|same",
+    "bad-setting|api POST /api/v1/namespaces/kube-system/pods #1|after|new",
+    "remove|cp1 script publish_state #1|after|same",
+)
 _MAX_FAILURES = 10
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for the machines' chroots")
