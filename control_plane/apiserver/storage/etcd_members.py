@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from control_plane.apiserver.storage import etcd_leader
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
 from control_plane.lib import tasks
@@ -152,6 +153,7 @@ class Members:
         self._selection_task: asyncio.Task[None] | None = None
         self._watchdog_task: asyncio.Task[None] | None = None
         self._heartbeat_task: asyncio.Task[None] | None = None
+        self._leader_task: asyncio.Task[None] | None = None
         self._suspect_after_seconds = SUSPECT_AFTER
         self._last_selection_time = 0.0
         self._last_response_time = 0.0
@@ -167,7 +169,7 @@ class Members:
         self._watchdog_task = tasks.start_loop("etcd-watchdog", self._monitor_member)
 
     async def close(self) -> None:
-        await tasks.stop(self._watchdog_task, self._heartbeat_task, self._selection_task)
+        await tasks.stop(self._watchdog_task, self._heartbeat_task, self._selection_task, self._leader_task)
         await asyncio.gather(*(member.close() for member in self._members))
 
     @property
@@ -337,11 +339,13 @@ class Members:
             now = self._loop.time()
             tick_times.appendleft(now)
             tick_times.pop()
+            oldest_call_time = next(iter(self.current.in_flight_calls.values()), None)
+            if oldest_call_time is not None and oldest_call_time < tick_times[2]:
+                self._check_leader()
             if self._selection_task is not None:
                 continue
             if now - self._last_selection_time > _SUSPICION_RESET_SECONDS:
                 self._suspect_after_seconds = SUSPECT_AFTER
-            oldest_call_time = next(iter(self.current.in_flight_calls.values()), None)
             if oldest_call_time is not None:
                 if (
                     oldest_call_time < tick_times[round(self._suspect_after_seconds / _TICK)]
@@ -354,6 +358,11 @@ class Members:
                 self._heartbeat_task is None or self._heartbeat_task.done()
             ):
                 self._heartbeat_task = tasks.start_job("etcd-heartbeat", self._heartbeat())
+
+    def _check_leader(self) -> None:
+        if len(self._members) > 2 and (self._leader_task is None or self._leader_task.done()):
+            channels = [member.channel for member in self._members]
+            self._leader_task = tasks.start_job("etcd-leader", etcd_leader.replace_slow_leader(channels))
 
     async def _heartbeat(self) -> None:
         with contextlib.suppress(BackendUnavailable, Rejected):
