@@ -1,13 +1,18 @@
 """Names backup files and selects the ones to delete.
 
-File names have the cluster and time, so they sort by age and clusters can share a destination.
+File names have the cluster and time, so they sort by age and clusters can share a destination. Beside each
+backup, a hidden marker file has the ID of its datastore's history in its name. A listing therefore shows it,
+also with credentials that cannot read backups.
 """
 
 from __future__ import annotations
 
 import datetime
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+
+from control_plane.api import meta
+from control_plane.lib.datastore_files.history import History
 
 
 def backup_file_name(cluster: str, time: datetime.datetime) -> str:
@@ -23,3 +28,36 @@ def backups_of(cluster: str, names: Iterable[str]) -> list[str]:
 def backups_to_delete(cluster: str, names: Iterable[str], keep: int) -> list[str]:
     """Returns the cluster's backup file names except the newest ``keep``."""
     return backups_of(cluster, names)[:-keep]
+
+
+def marker_name(backup_name: str, history: History) -> str:
+    return f".{backup_name}.{history.id}"
+
+
+def marked_histories(cluster: str, names: Iterable[str]) -> dict[str, str]:
+    """Returns the history IDs by backup name."""
+    pattern = re.compile(rf"\.({re.escape(cluster)}-\d{{8}}-\d{{6}}\.tar)\.([0-9a-f]{{16}})")
+    return {match[1]: match[2] for match in map(pattern.fullmatch, names) if match}
+
+
+def files_to_delete(
+    cluster: str, names: Collection[str], keep: int, history: History, now: datetime.datetime
+) -> list[str]:
+    """Returns the backups of `history` except the newest `keep`, and the markers that then have no backup.
+
+    A backup without a marker belongs to it if the datastore existed then. Backups that are dated after `now`
+    come from a wrong clock, and neither count nor go.
+    """
+    marked, latest = marked_histories(cluster, names), backup_file_name(cluster, now)
+    first = backup_file_name(cluster, meta.parse_time(history.created)) if history.created else None
+    own = [
+        name
+        for name in backups_of(cluster, names)
+        if name <= latest
+        and (marked[name] == history.id if name in marked else first is not None and name >= first)
+    ]
+    outdated = backups_to_delete(cluster, own, keep)
+    remaining = set(names).difference(outdated)
+    return outdated + [
+        marker_name(name, History(id_)) for name, id_ in marked.items() if name not in remaining
+    ]

@@ -16,7 +16,7 @@ from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
 from control_plane.client.rest import Client, Unavailable
-from control_plane.lib.datastore_files import archive, record, retention
+from control_plane.lib.datastore_files import archive, entries, history, record, retention
 from control_plane.lib.s3 import bucket
 from control_plane.services.backup import source, targets
 
@@ -73,7 +73,7 @@ async def try_acquire_lease(client: Client, machine: str, now: datetime.datetime
 
 
 def take_backup(settings: Settings, now: datetime.datetime) -> str:
-    """Takes a backup and returns its location. Only this cluster's old backups are pruned.
+    """Takes a backup and returns its location. Only this datastore's old backups are pruned.
 
     Raises: source.SnapshotError, targets.TargetError, bucket.StoreError, OSError.
     """
@@ -88,16 +88,22 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
             Path(directory, retention.backup_file_name(settings.cluster, now)),
         )
         source.save(settings.datastore, settings.etcd, data)
+        try:
+            own_history = history.read(data)
+        except entries.Damaged as error:
+            raise source.SnapshotError(f"the copy is damaged: {error}") from error
         archive.write(
             backup_file, manifest, data, settings.keys.read_bytes() if settings.keys.exists() else b""
         )
         data.unlink()
         location = target.store_backup(backup_file)
-    for name in retention.backups_to_delete(settings.cluster, target.list_backup_names(), settings.keep):
-        # Backups that were taken with a wrong clock can look newer than this one.
-        if name != backup_file.name:
-            target.remove(name)
-            log.info("removed %s", name)
+        marker = Path(directory, retention.marker_name(backup_file.name, own_history))
+        marker.touch(0o600)
+        target.store_backup(marker)
+    names = target.list_backup_names()
+    for name in retention.files_to_delete(settings.cluster, names, settings.keep, own_history, now):
+        target.remove(name)
+        log.info("removed %s", name)
     return location
 
 

@@ -6,11 +6,14 @@ from collections.abc import Iterator
 
 import yaml
 
+from control_plane.api import meta
 from control_plane.lib.datastore_files import archive, encryption_at_rest, entries, keys
 from kubeforge.operations.backup import restore_preparation
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.state import encryption
 
 _KUBEADM_CONFIG_KEY = "/registry/configmaps/kube-system/kubeadm-config"
+_BINDINGS = "/registry/clusterrolebindings/"
 _LEASES = "/registry/leases/"
 
 
@@ -23,6 +26,12 @@ def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
         manifest = backup.backup.manifest or _manifest_from_snapshot(backup)
     except (entries.Damaged, KeyError, TypeError, yaml.YAMLError):
         manifest = archive.Manifest()  # not a KubeForge cluster
+    if backup.backup.manifest and _is_uninstalled(backup):
+        raise restore_preparation.InvalidBackup(
+            f"{backup.file} comes from a datastore that had started empty: it has none of the objects that "
+            "kubeforge up creates",
+            hint="choose an earlier backup from: kubeforge backup --list",
+        )
     release_text = f", by KubeForge {manifest.release}" if manifest.release else ""
     name, backup_time = manifest.cluster or "without a name", manifest.time or "undated"
     yield f"{backup.file} is intact: cluster {name}, {backup_time}{release_text}"
@@ -32,6 +41,20 @@ def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
         encrypted_count += value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
     yield f"{count} objects from the datastore {entries.datastore_kind(backup.backup.data)}"
     yield _describe_encryption(backup, encrypted_count)
+
+
+def _is_uninstalled(backup: restore_preparation.Contents) -> bool:
+    """Return whether the backup has an API server's default objects, but not those of an installation."""
+    label, owner = manifests.MANAGED_BY_LABEL
+    has_bindings = False
+    for key, value in backup.found:
+        if key == _KUBEADM_CONFIG_KEY:
+            return False
+        if key.startswith(_BINDINGS) and not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
+            has_bindings = True
+            if meta.labels_of(entries.decode(value)).get(label) == owner:
+                return False
+    return has_bindings
 
 
 def _manifest_from_snapshot(backup: restore_preparation.Contents) -> archive.Manifest:

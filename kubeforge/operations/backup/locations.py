@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import datetime
 import shlex
 import shutil
 import tempfile
@@ -12,7 +13,7 @@ from pathlib import Path
 import msgspec
 import paramiko
 
-from control_plane.lib.datastore_files import archive, retention
+from control_plane.lib.datastore_files import archive, entries, history, retention
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket, credentials, signature
 from kubeforge import errors
@@ -68,13 +69,31 @@ def fetch_new_backups(inventory: model.Inventory, state: states.ClusterState) ->
         for name, machine in to_download.items():
             path = f"{settings.backup.machine_target}/{name}"
             _download_from_machine(inventory, state, machine, path, target / name, verify=True)
-        for name in retention.backups_to_delete(
-            settings.name, {*local_names, *to_download}, settings.backup.keep
-        ):
-            (target / name).unlink()
+        _prune_directory(target, settings.name, settings.backup.keep)
     except OSError as error:
         raise errors.ConfigError([f"{error.filename or target}: {error.strerror}"]) from error
     return list(to_download), problems
+
+
+def _prune_directory(directory: Path, cluster: str, keep: int) -> None:
+    """Delete the outdated backups of the datastore that the newest backup comes from. Damaged files stay."""
+    names, now = {path.name for path in directory.iterdir()}, datetime.datetime.now(datetime.UTC)
+    marked = retention.marked_histories(cluster, names)
+    newest = None
+    for name in retention.backups_of(cluster, names):
+        if name not in marked:
+            try:
+                with archive.open_backup(directory / name) as backup:
+                    found = history.read(backup.data)
+            except entries.Damaged:
+                continue
+            marked[name] = found.id
+            names.add(marker := retention.marker_name(name, found))
+            (directory / marker).touch(0o600)
+        if name <= retention.backup_file_name(cluster, now):
+            newest = history.History(marked[name])
+    for name in retention.files_to_delete(cluster, names, keep, newest, now) if newest else ():
+        (directory / name).unlink()
 
 
 def list_backups(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
