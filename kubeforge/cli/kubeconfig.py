@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 from typing import Annotated
 
@@ -9,11 +10,13 @@ import typer
 from rich import table
 
 from control_plane.client import rest
+from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import api_session, errors
 from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
 from kubeforge.operations import users
+from kubeforge.stages.pki import stage as pki
 from kubeforge.state import local as states
 
 
@@ -77,7 +80,27 @@ def kubeconfig(
     elif everybody:
         _list_user_kubeconfigs(cluster_inventory, state, now)
     else:
+        _renew_admin_kubeconfigs(cluster_inventory, state, now)
         output.echo(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)
+
+
+def _renew_admin_kubeconfigs(
+    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
+) -> None:
+    """Raises: errors.StateError if the admin kubeconfig would not work."""
+    if pki.are_admin_kubeconfigs_due(inventory, state, now) and (state.pki_dir / "ca.key").exists():
+        # A run that holds the lock renews them itself.
+        with contextlib.suppress(states.StateLockedError), state.lock():
+            pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
+    for stored in certificate_files.find_certificates(state.root):
+        certificate = stored.certificate
+        if stored.path == state.kubeconfig.name and not certificates.is_valid_at(certificate, now):
+            start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+            raise errors.StateError(
+                f"{state.kubeconfig} is only valid from {_format_local_time(start)} "
+                f"to {_format_local_time(end)}, and cannot be renewed here",
+                hint="check this computer's clock; if it is right, run: kubeforge up",
+            )
 
 
 def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> datetime.timedelta:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from kubeforge.inventory import model
 from kubeforge.operations import machine_status, service_health
@@ -16,22 +16,24 @@ _UNITS_INDEPENDENT_OF_API = ("etcd", "kube-apiserver", "haproxy")
 
 
 def expired_certificates(expiries: Iterable[expiry_report.Expiry], now: datetime.datetime) -> Iterator[str]:
-    """Name the certificates that have expired."""
-    expired_certs = sorted(expiry for expiry in expiries if expiry.when <= now)
-    cas = [expiry for expiry in expired_certs if expiry.authority]
-    if selected_expiries := cas or expired_certs:
-        names = ", ".join(
-            f"{expiry.what} ({expiry.when:%Y-%m-%d})" for expiry in selected_expiries[:_MAX_NAMES_SHOWN]
-        )
-        names += (
-            f" and {len(selected_expiries) - _MAX_NAMES_SHOWN} more"
-            if selected_expiries[_MAX_NAMES_SHOWN:]
-            else ""
-        )
+    """Name the certificates that have expired or are not valid yet, or only their CAs."""
+    invalid = sorted(expiry for expiry in expiries if not expiry.is_valid_at(now))
+    cas = [expiry for expiry in invalid if expiry.authority]
+    if expired := [(expiry.what, expiry.when) for expiry in cas or invalid if expiry.when <= now]:
         if cas:
-            yield f"A CA has expired: {names}. It cannot be renewed; restore a backup into a new cluster."
+            yield f"A CA has expired: {_with_dates(expired)}. Sign it again with: kubeforge up"
         else:
-            yield f"Certificates have expired: {names}. Renew them with: kubeforge up"
+            yield f"Certificates have expired: {_with_dates(expired)}. Renew them with: kubeforge up"
+    if early := [(expiry.what, expiry.starts) for expiry in cas or invalid if expiry.when > now]:
+        yield (
+            f"Certificates are not valid yet: {_with_dates(early)}. If this computer's clock is right "
+            f"({now:%Y-%m-%d %H:%M} UTC), they were issued under a wrong one. Renew them with: kubeforge up"
+        )
+
+
+def _with_dates(items: Sequence[tuple[str, datetime.datetime]]) -> str:
+    names = ", ".join(f"{name} ({date:%Y-%m-%d})" for name, date in items[:_MAX_NAMES_SHOWN])
+    return f"{names} and {len(items) - _MAX_NAMES_SHOWN} more" if items[_MAX_NAMES_SHOWN:] else names
 
 
 def full_etcd_disks(reports: Mapping[str, service_health.Report]) -> Iterator[str]:

@@ -42,9 +42,10 @@ class StoredCertificate(msgspec.Struct, frozen=True):
         return self.pair.certificate.partition(_END)[2]
 
     def needs_renewal(self, now: datetime.datetime, renew_before: datetime.timedelta) -> bool:
-        """Whether it expires soon, or an interrupted renewal left a key that does not match."""
+        """Whether it expires soon or is not valid yet, or an interrupted renewal left another key."""
         key_matches = self.certificate.public_key() == certificates.load_key(self.pair.key).public_key()
-        return not key_matches or self.certificate.not_valid_after_utc < now + renew_before
+        start, end = self.certificate.not_valid_before_utc, self.certificate.not_valid_after_utc
+        return not key_matches or now < start or end < now + renew_before
 
 
 def find_certificates(tree: Path) -> Iterator[StoredCertificate]:
@@ -69,6 +70,15 @@ def replacement_files(tree: Path, stored: StoredCertificate, new: certificates.P
     for old, replacement in ((stored.pair.certificate, new.certificate), (stored.pair.key, new.key)):
         data = data.replace(base64.b64encode(old), base64.b64encode(replacement))
     return {stored.path: data}
+
+
+def client_certificate_path(kubeconfig: Path) -> Path | None:
+    """Return the certificate file that a kubeconfig refers to, or None when it has none."""
+    try:
+        user = yaml.safe_load(kubeconfig.read_text())["users"][0]["user"]
+        return Path(kubeconfig.parent, user["client-certificate"])
+    except (OSError, yaml.YAMLError, KeyError, IndexError, TypeError, ValueError):
+        return None
 
 
 def client_pair_from_kubeconfig(text: str) -> certificates.Pair | None:

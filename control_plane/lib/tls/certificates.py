@@ -125,6 +125,35 @@ def load_ca(pair: Pair) -> CertificateAuthority:
     raise ValueError("the CA's certificate and key do not match")
 
 
+def extend_ca(
+    ca: CertificateAuthority, lifetime: datetime.timedelta, now: datetime.datetime
+) -> CertificateAuthority:
+    """Signs a self-signed CA again, so that it is also valid from `now` for `lifetime`.
+
+    It keeps its key, name and extensions, so everything that it has signed still verifies.
+    """
+    old = ca.certificate
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(old.subject)
+        .issuer_name(old.issuer)
+        .public_key(ca.key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(min(now - CLOCK_SKEW, old.not_valid_before_utc))
+        .not_valid_after(max(now + lifetime, old.not_valid_after_utc))
+    )
+    for extension in old.extensions:
+        # That one can name the old serial number.
+        if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            builder = builder.add_extension(extension.value, extension.critical)
+    new = builder.sign(ca.key, hashes.SHA256())
+    bundle = b"".join(
+        (new if certificate == old else certificate).public_bytes(serialization.Encoding.PEM)
+        for certificate in x509.load_pem_x509_certificates(ca.pair.certificate)
+    )
+    return CertificateAuthority(new, ca.key, Pair(bundle, ca.pair.key))
+
+
 def cross_sign(new: x509.Certificate, old: CertificateAuthority) -> bytes:
     """Cross-signs the `new` CA, so that clients that trust only the `old` one accept it. Returns PEM.
 
@@ -231,7 +260,13 @@ def reissue_reason(
     end = min(now + renew_before, ca.certificate.not_valid_after_utc)
     if certificate.not_valid_after_utc < end:
         return f"expires {certificate.not_valid_after_utc:%Y-%m-%d}"
+    if certificate.not_valid_before_utc > now + CLOCK_SKEW:
+        return f"is not valid before {certificate.not_valid_before_utc:%Y-%m-%d}"
     return ""
+
+
+def is_valid_at(certificate: x509.Certificate, now: datetime.datetime) -> bool:
+    return certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
 
 
 def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:

@@ -2,5 +2,6 @@
 
 A timer from the role `renewal` starts it. ``renew`` reissues the certificates that are due, and
 ``service_restarts`` restarts the services that use them. A control-plane machine signs with its CA keys. A
-worker submits a CSR with its kubelet's credentials. Kubelets rotate their own certificates.
+worker submits a CSR with its kubelet's credentials. Kubelets rotate their own certificates while those are
+valid.
 """

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import datetime
 import logging
+import os
 import socket
 import subprocess
 import sys
@@ -90,9 +91,14 @@ async def _wait_for_api_server(client: Client) -> None:
 
 async def _renew_and_restart(tree: Path, renew_before: datetime.timedelta) -> None:
     now = datetime.datetime.now(datetime.UTC)
+    # This is not a flag, because the unit also has to work with an earlier release after a rollback.
+    seconds = os.environ.get("CERTIFICATE_LIFETIME_SECONDS")
+    lifetime = datetime.timedelta(seconds=float(seconds)) if seconds else None
     try:
+        if path := renew.rescue_kubelet_certificate(tree, now, lifetime):
+            log.info("renewed %s, which was not valid", path)
         for path in await renew.renew_expiring_certificates(
-            tree, now, renew_before, lambda subject, key: _request_certificate(tree, subject, key)
+            tree, now, renew_before, lambda subject, key: _request_certificate(tree, subject, key), lifetime
         ):
             log.info("renewed %s", path)
     finally:

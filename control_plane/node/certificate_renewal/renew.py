@@ -1,4 +1,8 @@
-"""Reissues the expiring certificates in `/etc/kubernetes` with the same names and lifetime."""
+"""Reissues the expiring certificates in `/etc/kubernetes` with the same names.
+
+This machine's clock may be wrong. So a certificate that is signed here is valid whenever the one that it
+replaces was: renewing at the wrong time then breaks nothing once the clock is right again.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,11 @@ import datetime
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
+from cryptography import x509
+
 from control_plane.lib.files import atomic_write
 from control_plane.lib.tls import certificate_files, certificates
+from control_plane.node.kubelet.certificates import tls_bootstrap
 
 CA_PATHS = ("pki/ca", "pki/etcd/ca", "pki/front-proxy-ca")
 RequestCertificate = Callable[[certificates.Subject, certificates.PrivateKey], Awaitable[bytes]]
@@ -26,41 +33,92 @@ async def renew_expiring_certificates(
     now: datetime.datetime,
     renew_before: datetime.timedelta,
     request_certificate: RequestCertificate,
+    lifetime: datetime.timedelta | None = None,
 ) -> list[str]:
-    """Renews the certificates that are due and returns their paths.
+    """Renews the certificates that are due and returns their paths. By default they keep their lifetime.
 
-    Raises: CAKeyMissing, and what ``request_certificate`` raises.
+    Raises: CAKeyMissing; ValueError if the clock is wrong or a CA has expired; what ``request_certificate``
+    raises.
     """
-    cas = list(_load_local_cas(tree))
-    renewed_paths = []
-    for stored_certificate in certificate_files.find_certificates(tree):
-        if not stored_certificate.needs_renewal(now, renew_before):
+    cas, trusted = list(_load_local_cas(tree)), list(_load_trusted_certificates(tree))
+    renewed_paths, problems = [], []
+    for stored in certificate_files.find_certificates(tree):
+        old = stored.certificate
+        if not stored.needs_renewal(now, renew_before):
             continue
-        old_certificate = stored_certificate.certificate
-        subject, algorithm = (
-            certificates.subject_of(old_certificate),
-            certificates.algorithm_of(old_certificate.public_key()),
-        )
-        signer = next((ca for ca in cas if certificates.is_issued_by(old_certificate, ca.certificate)), None)
-        if signer is not None:
-            lifetime = (
-                old_certificate.not_valid_after_utc
-                - old_certificate.not_valid_before_utc
-                - certificates.CLOCK_SKEW
-            )
-            issued_key_pair = certificates.issue_key_pair(subject, signer, algorithm, lifetime, now)
-            new_pair = certificates.Pair(
-                issued_key_pair.certificate + stored_certificate.chain, issued_key_pair.key
-            )
-        elif stored_certificate.path.endswith(".conf"):
-            key = certificates.generate_key(algorithm)
-            new_pair = certificates.Pair(await request_certificate(subject, key), certificates.key_pem(key))
+        issuer = next((ca for ca in trusted if certificates.is_issued_by(old, ca)), None)
+        if issuer and not certificates.is_valid_at(issuer, now):
+            problems.append(_describe_invalid_ca(issuer, now))
+            continue
+        if issuer and not stored.needs_renewal(now, min(renew_before, issuer.not_valid_after_utc - now)):
+            continue  # It lasts as long as its CA.
+        if signer := next((ca for ca in cas if ca.certificate == issuer), None):
+            pair = _reissue(old, signer, now, lifetime)
+            new_pair = certificates.Pair(pair.certificate + stored.chain, pair.key)
+        elif stored.path.endswith(".conf"):
+            key = certificates.generate_key(certificates.algorithm_of(old.public_key()))
+            pem = await request_certificate(certificates.subject_of(old), key)
+            if not certificates.is_valid_at(x509.load_pem_x509_certificate(pem), now):
+                raise ValueError("this machine's clock differs from the control plane's; set both clocks")
+            new_pair = certificates.Pair(pem, certificates.key_pem(key))
         else:
-            raise CAKeyMissing(stored_certificate.path)
-        for path, data in certificate_files.replacement_files(tree, stored_certificate, new_pair).items():
+            raise CAKeyMissing(stored.path)
+        for path, data in certificate_files.replacement_files(tree, stored, new_pair).items():
             _replace_file_atomically(tree / path, data)
-        renewed_paths.append(stored_certificate.path)
+        renewed_paths.append(stored.path)
+    if problems:
+        raise ValueError(problems[0])
     return renewed_paths
+
+
+def rescue_kubelet_certificate(
+    tree: Path, now: datetime.datetime, lifetime: datetime.timedelta | None = None
+) -> str:
+    """Signs a client certificate for a kubelet that cannot request one, because its own is not valid.
+
+    Returns its path, or an empty string if none was needed or this machine lacks the CA's key.
+    """
+    cas = [ca for ca in _load_local_cas(tree) if certificates.is_valid_at(ca.certificate, now)]
+    if not cas or not (path := certificate_files.client_certificate_path(tree / "kubelet.conf")):
+        return ""
+    store = tls_bootstrap.client_cert_store(str(path.parent))
+    if str(path) != store.current_path or store.validity() is None or store.is_usable(now):
+        return ""
+    old = x509.load_pem_x509_certificate(path.read_bytes())
+    if not (signer := next((ca for ca in cas if certificates.is_issued_by(old, ca.certificate)), None)):
+        return ""
+    pair = _reissue(old, signer, now, lifetime)
+    return store.save(pair.certificate.decode(), pair.key.decode())
+
+
+def _reissue(
+    old: x509.Certificate,
+    ca: certificates.CertificateAuthority,
+    now: datetime.datetime,
+    lifetime: datetime.timedelta | None,
+) -> certificates.Pair:
+    old_start, old_end = old.not_valid_before_utc + certificates.CLOCK_SKEW, old.not_valid_after_utc
+    if lifetime is None:
+        # The next renewal can only tell the lifetime from this certificate's own.
+        start, end = now, now + (old_end - old_start)
+    else:
+        start, end = min(now, max(old_start, old_end - lifetime)), max(now + lifetime, old_end)
+    algorithm = certificates.algorithm_of(old.public_key())
+    return certificates.issue_key_pair(certificates.subject_of(old), ca, algorithm, end - start, start)
+
+
+def _describe_invalid_ca(ca: x509.Certificate, now: datetime.datetime) -> str:
+    return (
+        f"the CA {ca.subject.rfc4514_string()} is valid from {ca.not_valid_before_utc:%Y-%m-%d} to "
+        f"{ca.not_valid_after_utc:%Y-%m-%d}, but this machine's clock says {now:%Y-%m-%d}; "
+        "set the clock, or if it is right, run: kubeforge up"
+    )
+
+
+def _load_trusted_certificates(tree: Path) -> Iterator[x509.Certificate]:
+    for name in CA_PATHS:
+        if (path := tree / f"{name}.crt").exists():
+            yield from x509.load_pem_x509_certificates(path.read_bytes())
 
 
 def _load_local_cas(tree: Path) -> Iterator[certificates.CertificateAuthority]:

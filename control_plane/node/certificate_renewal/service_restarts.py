@@ -44,12 +44,15 @@ def unit_start_time(unit: str) -> float | None:
 
 
 def outdated_units(tree: Path, began_at: Mapping[str, float | None]) -> list[str]:
-    """Returns the running units whose files were modified after they started."""
-    units = []
+    """Returns the running units whose files were modified after they started.
+
+    A time in the future comes from a wrong clock, and would restart the unit at every check.
+    """
+    units, now = [], time.time()
     for unit, patterns in FILES_BY_UNIT.items():
         start_time = began_at.get(unit)
         mtimes = [path.stat().st_mtime for pattern in patterns for path in tree.glob(pattern)]
-        if start_time is not None and max(mtimes, default=0.0) > start_time:
+        if start_time is not None and any(start_time < mtime <= now for mtime in mtimes):
             units.append(unit)
     return units
 

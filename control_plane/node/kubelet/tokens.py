@@ -20,6 +20,7 @@ log = logging.getLogger(__name__)
 
 _MAX_AGE: Final = 24 * 3600.0
 _MAX_JITTER: Final = 10.0
+_CLOCK_LEEWAY: Final = 60.0
 _DEFAULT_EXPIRATION: Final = 3600
 
 
@@ -35,7 +36,8 @@ class Token(msgspec.Struct, frozen=True):
         refresh_at = self.expires - 0.2 * self.lifetime
         if self.lifetime > _MAX_AGE:
             refresh_at = min(refresh_at, self.expires - self.lifetime + _MAX_AGE)
-        return now > refresh_at - jitter
+        # A token that was issued under a clock in the future is not valid yet.
+        return now > refresh_at - jitter or now < self.expires - self.lifetime - _CLOCK_LEEWAY
 
 
 class TokenManager:

@@ -39,6 +39,7 @@ from kubeforge.inventory.text import is_template
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import backups, clouds, firewall, http_proxy, pod_networks
+from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.software import packages
 from kubeforge.stages.software import stage as software
 from kubeforge.state import identity
@@ -160,6 +161,10 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_shared_host": settings.provider == "local",
         "kubeforge_datastore": settings.datastore,
         "kubeforge_machine_files": str(state.machines_dir),
+        "kubeforge_leaf_lifetime": int(settings.pki.leaf_lifetime.total_seconds()),
+        "kubeforge_kubelet_certificates": desired_certificates.kubelet_certificate(inventory).rpartition("/")[
+            0
+        ],
         "kubeforge_renew_before": int(settings.pki.renew_before.total_seconds()),
         "kubeforge_registries": registries.containerd_registries(settings.registries),
         "kubeforge_registry_logins": registries.registry_credentials(settings.registries),

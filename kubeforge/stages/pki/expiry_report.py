@@ -31,12 +31,19 @@ true
 
 
 class Expiry(msgspec.Struct, frozen=True, order=True):
-    """When a certificate or token expires. `renewed` means that its service renews it automatically."""
+    """When a certificate or token expires. `renewed` means that its service renews it automatically.
+
+    `starts` is the beginning of a certificate's validity.
+    """
 
     when: datetime.datetime
     what: str
     authority: bool = False
     renewed: bool = False
+    starts: datetime.datetime = datetime.datetime.min.replace(tzinfo=datetime.UTC)
+
+    def is_valid_at(self, now: datetime.datetime) -> bool:
+        return self.starts <= now < self.when
 
 
 def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
@@ -49,6 +56,7 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
         try:
             certificate = x509.load_pem_x509_certificate(base64.b64decode(text))
             expires, is_ca = certificate.not_valid_after_utc, certificate.issuer == certificate.subject
+            starts = certificate.not_valid_before_utc
         except (ValueError, TypeError, KeyError, x509.InvalidVersion):
             continue
         yield Expiry(
@@ -56,6 +64,7 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
             f"{path} on {machine}",
             authority=is_ca,
             renewed=path.startswith("/var/lib/kubelet/"),
+            starts=starts,
         )
 
 
@@ -67,5 +76,7 @@ def admin_certificate_expiry(state: states.ClusterState) -> Iterator[Expiry]:
 
 
 def expired_etcd_certificates(expiries: Iterable[Expiry], now: datetime.datetime) -> list[Expiry]:
-    """Return the expired certificates without which etcd's members cannot work or be checked."""
-    return sorted(expiry for expiry in expiries if expiry.when <= now and "/pki/etcd/" in expiry.what)
+    """Return the invalid certificates without which etcd's members cannot work or be checked."""
+    return sorted(
+        expiry for expiry in expiries if not expiry.is_valid_at(now) and "/pki/etcd/" in expiry.what
+    )

@@ -5,6 +5,7 @@ If nothing is due, a second run changes no file. With `dry_run`, it only reports
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import re
 import secrets
@@ -64,7 +65,7 @@ def run(
     and those of an unfinished run keep its token. `may_start_encrypting` says that the API servers have an
     encryption key that an earlier run created.
 
-    Raises: errors.StateError when a CA is expired or damaged.
+    Raises: errors.StateError when a CA is damaged, or has expired and cannot be signed again.
     """
     return _PkiReconciler(inventory, state, now, dry_run, joining).run(may_start_encrypting)
 
@@ -72,7 +73,7 @@ def run(
 def check_cas(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
     """Check the CAs in the state directory, which may be custom ones, without changing anything.
 
-    Raises: errors.StateError when a CA is expired or damaged.
+    Raises: errors.StateError when a CA is damaged, or has expired and cannot be signed again.
     """
     reconciler = _PkiReconciler(inventory, state, now, dry_run=True, joining=frozenset())
     for path in desired_certificates.CA_COMMON_NAMES:
@@ -97,14 +98,29 @@ def with_installed_api(inventory: model.Inventory, state: states.ClusterState) -
 def issue_admin_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> None:
-    """Issue the admin kubeconfigs from the cluster's CA.
+    """Issue the admin kubeconfigs from the cluster's CA. If that is not valid, neither are they.
 
-    Raises: errors.StateError when the CA is expired or damaged.
+    Raises: errors.StateError when the CA is damaged.
     """
+    # Only `up` signs a CA again, after it has compared this computer's clock with those of the machines.
+    with contextlib.suppress(ValueError):  # `ensure_ca` reports it
+        if pair := _read_pair(state.pki_dir / "ca.crt", state.pki_dir / "ca.key"):
+            certificate = certificates.load_ca(pair).certificate
+            last_moment = certificate.not_valid_after_utc - datetime.timedelta(seconds=1)
+            now = min(max(now, certificate.not_valid_before_utc), last_moment)
     reconciler = _PkiReconciler(inventory, state, now, dry_run=False, joining=frozenset())
     ca = reconciler.ensure_ca("ca")
     for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
         reconciler.ensure_kubeconfig(state.root, ADMIN_HOST, config, ca)
+
+
+def are_admin_kubeconfigs_due(
+    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
+) -> bool:
+    return any(
+        stored.needs_renewal(now, inventory.settings.pki.renew_before)
+        for stored in certificate_files.find_certificates(state.root)
+    )
 
 
 def remove_bootstrap_token(state: states.ClusterState) -> None:
@@ -126,6 +142,7 @@ class _PkiReconciler:
         self.state = state
         self.now = now
         self.dry_run = dry_run
+        self.is_new_cluster = state.is_new_cluster
         self.needs_fresh_token = joining is not None
         self.joining_nodes = self._nodes_still_joining() if joining is None else joining
         self.pki_settings = inventory.settings.pki
@@ -135,7 +152,7 @@ class _PkiReconciler:
         self.shared_files: dict[str, bytes] = {}
 
     def run(self, may_start_encrypting: bool = True) -> Result:
-        is_new = self.state.is_new_cluster
+        is_new = self.is_new_cluster
         cas: dict[desired_certificates.Ca, certificates.CertificateAuthority] = {}
         for path in desired_certificates.CA_COMMON_NAMES:
             cas[path] = self.ensure_ca(path)
@@ -186,24 +203,45 @@ class _PkiReconciler:
                     f"the {name} CA in {self.state.pki_dir} is damaged: {error}",
                     hint="restore it from a backup",
                 ) from error
+            if not certificates.is_valid_at(ca.certificate, self.now):
+                ca = self._extend_ca(path, ca)
             self._check_ca_expiry(name, ca)
         self.shared_files[f"{path}.crt"] = ca.pair.certificate
         self.shared_files[f"{path}.key"] = ca.pair.key
         return ca
 
+    def _extend_ca(
+        self, path: desired_certificates.Ca, ca: certificates.CertificateAuthority
+    ) -> certificates.CertificateAuthority:
+        """Sign a CA that is not valid again with its own key, so that it needs no running cluster."""
+        name, old = desired_certificates.CA_COMMON_NAMES[path], ca.certificate
+        file = self.state.pki_dir / f"{path}.crt"
+        problem = (
+            f"expired on {old.not_valid_after_utc:%Y-%m-%d}"
+            if old.not_valid_after_utc <= self.now
+            else f"is not valid before {old.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+        )
+        if self.is_new_cluster or not certificates.is_issued_by(old, old):
+            raise errors.StateError(
+                f"the {name} CA {problem}, so clients reject all certificates that it signed",
+                hint=f"check this computer's clock, or replace {file} with a valid certificate for the same "
+                "key and name, and run: kubeforge up",
+            )
+        ca = certificates.extend_ca(ca, self.pki_settings.ca_lifetime, self.now)
+        self._write_unless_dry_run(file, ca.pair.certificate)
+        self._record_change(ADMIN_HOST, f"pki/{path}.crt", "renew", problem)
+        self.warnings.append(
+            f"the {name} CA {problem}, so it is signed again with the same key"
+            + (
+                "; give users new kubeconfigs, and restart pods that read the CA only when they start"
+                if path == "ca"
+                else ""
+            )
+        )
+        return ca
+
     def _check_ca_expiry(self, name: str, ca: certificates.CertificateAuthority) -> None:
         end = ca.certificate.not_valid_after_utc
-        if end <= self.now:
-            raise errors.StateError(
-                (
-                    f"the {name} CA expired on {end:%Y-%m-%d}, so clients reject all certificates that "
-                    "it signed"
-                ),
-                hint=(
-                    "an expired CA cannot be rotated; recreate the cluster with kubeforge down and "
-                    "kubeforge up"
-                ),
-            )
         if end <= self.now + self.pki_settings.renew_before:
             self.warnings.append(
                 f"the {name} CA expires on {end:%Y-%m-%d}, and all its certificates with it; rotate "

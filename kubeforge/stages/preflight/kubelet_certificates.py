@@ -101,14 +101,16 @@ def _load_ca_certificates(state: states.ClusterState) -> CaCertificates:
 
 
 def _load_if_valid(text: str, cas: CaCertificates, now: datetime.datetime) -> x509.Certificate | None:
-    """Return the certificate if one of the CAs signed it and it has not expired."""
+    """Return the certificate if one of the CAs signed it and it is valid."""
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(text))
     except (ValueError, x509.InvalidVersion):
         return None
     if not any(certificates.is_issued_by(certificate, ca) for ca in cas):
         return None
-    return certificate if now < certificate.not_valid_after_utc else None
+    # `now` is the start of the run, and a certificate can be newer.
+    has_begun = certificate.not_valid_before_utc <= max(now, datetime.datetime.now(datetime.UTC))
+    return certificate if has_begun and now < certificate.not_valid_after_utc else None
 
 
 def _is_valid_serving_certificate(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime
 from collections.abc import Sequence
 
-from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import example_addresses, locator, model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.converge import stage as converge
@@ -68,9 +67,6 @@ def update_local_state(
     if was_fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
         pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
         converge.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})
-    elif any(
-        stored_cert.needs_renewal(now, inventory.settings.pki.renew_before)
-        for stored_cert in certificate_files.find_certificates(state.root)
-    ):
+    elif pki.are_admin_kubeconfigs_due(inventory, state, now):
         pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
     return was_fetched

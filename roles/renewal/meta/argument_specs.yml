@@ -11,6 +11,14 @@ argument_specs:
         description: The remaining lifetime in seconds at which a certificate is renewed.
         type: int
         required: true
+      renewal_lifetime:
+        description: The lifetime in seconds of a certificate that is signed on the machine. With 0, it keeps its lifetime.
+        type: int
+        default: 0
+      renewal_kubelet_certificates:
+        description: The kubelet's certificate directory, in which a control-plane machine replaces an expired certificate.
+        type: str
+        default: /var/lib/kubelet/pki
       renewal_keys:
         description: The CA keys that a control-plane machine needs to sign its own certificates.
         type: list

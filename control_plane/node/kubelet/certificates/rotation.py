@@ -31,6 +31,7 @@ log = logging.getLogger(__name__)
 
 #: How often the serving certificate is compared with the node's addresses, in seconds.
 _ADDRESS_CHECK_SECONDS = 10.0
+_CLOCK_CHECK_SECONDS = 60.0
 
 Identity = tuple[tuple[str, ...], tuple[str, ...]]
 """DNS names and IP addresses."""
@@ -105,8 +106,11 @@ class Rotation:
         certificates = client_cert_store(self._cert_dir)
         while True:
             await self._sleep_until_rotation_due(certificates)
+            due = certificates.validity()
 
-            async def attempt() -> None:
+            async def attempt(due: object = due) -> None:
+                if certificates.validity() != due and certificates.is_usable(self._clock.now()):
+                    return  # The machine's renewal service has signed a new one.
                 if certificates.is_usable(self._clock.now()) or not os.path.exists(
                     self._bootstrap_kubeconfig
                 ):
@@ -121,6 +125,7 @@ class Rotation:
                 attempt, self._clock, "client certificate rotation", metrics.CLIENT_RENEW_ERRORS
             )
             await self._client.reload(client_config.load_kubeconfig(self._kubeconfig_path))
+            await self._pause_if_clocks_differ(certificates)
 
     async def _rotate_serving_certificate(self) -> None:
         certificates = serving_cert_store(self._cert_dir)
@@ -146,7 +151,15 @@ class Rotation:
             )
             self._on_serving_cert(certificates.current_path)
             log.info("serving certificate saved in %s", certificates.current_path)
+            await self._pause_if_clocks_differ(certificates)
             await self._sleep_until_rotation_due(certificates, requested_identity)
+
+    async def _pause_if_clocks_differ(self, certificates: store.CertificateStore) -> None:
+        """Keeps a node with a wrong clock, to which every certificate looks due, from flooding the API."""
+        period, now = certificates.validity(), self._clock.now()
+        if period and not period.not_before <= now < period.time_at_lifetime_fraction(0.7):
+            log.warning("%s is new but already due; check this machine's clock", certificates.current_path)
+            await self._clock.sleep(_CLOCK_CHECK_SECONDS)
 
     async def _wait_for_node_identity(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
         identity = self._get_serving_identity()
@@ -165,7 +178,7 @@ class Rotation:
         rotation_deadline = period.time_at_lifetime_fraction(random.uniform(0.7, 0.9))
         while True:
             remaining_seconds = (rotation_deadline - self._clock.now()).total_seconds()
-            if remaining_seconds <= 0:
+            if remaining_seconds <= 0 or self._clock.now() < period.not_before:
                 return
             current_identity = identity and self._get_serving_identity()
             if (
@@ -175,4 +188,5 @@ class Rotation:
             ):
                 return
             # Sleep in steps, so that a clock jump cannot make the certificate expire unnoticed.
-            await self._clock.sleep(min(remaining_seconds, _ADDRESS_CHECK_SECONDS if identity else 600.0))
+            step = _ADDRESS_CHECK_SECONDS if identity else _CLOCK_CHECK_SECONDS
+            await self._clock.sleep(min(remaining_seconds, step))

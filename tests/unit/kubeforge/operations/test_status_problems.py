@@ -100,12 +100,20 @@ def test_status_names_expired_certificates_and_recommends_up(cluster: Cluster) -
     assert "recover-etcd" not in text and "quorum" not in text
 
 
-def test_status_does_not_recommend_kubeforge_up_for_expired_ca(cluster: Cluster) -> None:
+def test_status_names_an_expired_ca_and_recommends_up(cluster: Cluster) -> None:
     cluster.lose_quorum(
         expiry_report.Expiry(YESTERDAY, "/etc/kubernetes/pki/etcd/ca.crt on cp1", authority=True)
     )
     _, text = cluster.status()
-    assert "A CA has expired" in text and "kubeforge up" not in text
+    assert "A CA has expired" in text and "Sign it again with: kubeforge up" in text
+
+
+def test_status_names_certificates_that_are_not_valid_yet(cluster: Cluster) -> None:
+    start = YESTERDAY.replace(year=2035)
+    path = "/etc/kubernetes/pki/etcd/peer.crt on cp1"
+    cluster.lose_quorum(expiry_report.Expiry(start.replace(year=2036), path, starts=start))
+    _, text = cluster.status()
+    assert f"not valid yet: {path} (2035-01-01)" in text and "recover-etcd" not in text
 
 
 def test_recover_etcd_is_not_recommended_while_most_members_have_data(cluster: Cluster) -> None:

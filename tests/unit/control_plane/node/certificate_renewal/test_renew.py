@@ -13,6 +13,7 @@ from cryptography import x509
 
 from control_plane.lib.tls import certificate_files, certificates
 from control_plane.node.certificate_renewal import renew, service_restarts
+from control_plane.node.kubelet.certificates import tls_bootstrap
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import stage
 from kubeforge.state import local as states
@@ -134,3 +135,81 @@ def test_services_started_before_certificate_change_are_restarted(state: states.
         "cloud-controller-manager": None,
     }
     assert service_restarts.outdated_units(tree, start_times) == ["kube-apiserver"]
+
+
+def test_file_from_the_future_does_not_restart_its_service_at_every_check(state) -> None:
+    tree = state.machines_dir / "cp1"
+    os.utime(tree / "scheduler.conf", (2**33, 2**33))
+    assert service_restarts.outdated_units(tree, {"kube-scheduler": 1500.0}) == []
+
+
+def are_all_valid(tree, now):
+    found = list(certificate_files.find_certificates(tree))
+    return bool(found) and all(certificates.is_valid_at(stored.certificate, now) for stored in found)
+
+
+@pytest.mark.parametrize("error_days", [150, 2000, -210, -9000, 9000])
+async def test_renewal_under_a_wrong_clock_leaves_certificates_that_are_valid_now(state, error_days) -> None:
+    tree, now = state.machines_dir / "cp1", NOW + 540 * DAY
+    await renew.renew_expiring_certificates(tree, NOW + 340 * DAY, BEFORE, unexpected_signer)
+    renewal = renew.renew_expiring_certificates(
+        tree, now + error_days * DAY, BEFORE, unexpected_signer, 365 * DAY
+    )
+    if abs(error_days) == 9000:
+        with pytest.raises(ValueError, match="this machine's clock says"):
+            await renewal
+    else:
+        assert await renewal and are_all_valid(tree, now + error_days * DAY)
+    assert are_all_valid(tree, now)
+
+
+async def test_certificates_that_are_not_valid_yet_are_renewed(state) -> None:
+    tree = state.machines_dir / "cp1"
+    await renew.renew_expiring_certificates(tree, NOW + 350 * DAY, BEFORE, unexpected_signer)
+    assert await renew.renew_expiring_certificates(tree, NOW + DAY, BEFORE, unexpected_signer, 365 * DAY)
+    assert are_all_valid(tree, NOW + DAY)
+
+
+async def test_validity_does_not_grow_and_ends_with_the_ca_without_further_renewals(state) -> None:
+    tree, renewals_by_day = state.machines_dir / "cp1", {}
+    for day in (*range(340, 3650, 340), 3630, 3640):
+        now = NOW + day * DAY
+        renewals_by_day[day] = await renew.renew_expiring_certificates(
+            tree, now, BEFORE, unexpected_signer, 365 * DAY
+        )
+        for stored in certificate_files.find_certificates(tree):
+            assert stored.certificate.not_valid_before_utc > now - 731 * DAY
+            assert stored.certificate.not_valid_after_utc <= now + 365 * DAY
+    assert renewals_by_day[3400] and not renewals_by_day[3630] and not renewals_by_day[3640]
+
+
+async def test_worker_with_a_wrong_clock_keeps_its_certificates(state) -> None:
+    tree, ca = state.machines_dir / "w1", next(renew._load_local_cas(state.machines_dir / "cp1"))
+    before = list(certificate_files.find_certificates(tree))
+
+    async def sign(subject, key):
+        return certificates.sign_certificate(subject, key.public_key(), ca, 365 * DAY, NOW)
+
+    with pytest.raises(ValueError, match="clock differs"):
+        await renew.renew_expiring_certificates(tree, NOW + 900 * DAY, BEFORE, sign)
+    assert list(certificate_files.find_certificates(tree)) == before
+
+
+@pytest.mark.parametrize(
+    ("machine", "issued", "is_signed"),
+    [("cp1", 0, True), ("cp1", 900, True), ("cp1", 399, False), ("w1", 0, False)],
+)
+def test_control_plane_machine_signs_for_a_kubelet_that_cannot_ask(
+    state, tmp_path, machine, issued, is_signed
+) -> None:
+    tree, now = state.machines_dir / machine, NOW + 400 * DAY
+    config = tree / "kubelet.conf"
+    config.write_text(config.read_text().replace("/var/lib/kubelet/pki", str(tmp_path / "kubelet")))
+    ca = next(renew._load_local_cas(state.machines_dir / "cp1"))
+    subject = certificates.Subject(common_name="system:node:a", organization="system:nodes")
+    pair = certificates.issue_key_pair(subject, ca, "ecdsa-p256", 365 * DAY, NOW + issued * DAY)
+    store = tls_bootstrap.client_cert_store(str(tmp_path / "kubelet"))
+    current = Path(store.save(pair.certificate.decode(), pair.key.decode()))
+    assert bool(renew.rescue_kubelet_certificate(tree, now, 365 * DAY)) == is_signed
+    assert store.is_usable(now) == (machine == "cp1")
+    assert certificates.subject_of(x509.load_pem_x509_certificate(current.read_bytes())) == subject

@@ -216,10 +216,31 @@ def test_keys_are_deleted_for_machine_removed_from_control_plane(
     }  # fmt: skip
 
 
-def test_expired_ca_is_reported(inventory: model.Inventory, state: states.ClusterState) -> None:
+@pytest.mark.parametrize("days", [4000, -400], ids=["expired", "created-under-a-wrong-clock"])
+def test_ca_that_is_not_valid_is_signed_again_with_its_key(inventory, state, days) -> None:
     stage.run(inventory, state, NOW)
+    now, before = NOW + days * DAY, (state.pki_dir / "ca.crt").read_bytes()
+    user = next(certificate_files.find_certificates(state.root)).certificate
+    stage.issue_admin_kubeconfigs(inventory, state, now)
+    planned = stage.run(inventory, state, now, dry_run=True)
+    assert (state.pki_dir / "ca.crt").read_bytes() == before
+    assert stage.run(inventory, state, now).warnings == planned.warnings
+    assert len(planned.warnings) == 3 and "signed again" in planned.warnings[0]
+    ca = x509.load_pem_x509_certificate((state.pki_dir / "ca.crt").read_bytes())
+    assert certificates.is_valid_at(ca, now) and certificates.is_issued_by(user, ca)
+    assert list(ca.extensions) == list(x509.load_pem_x509_certificate(before).extensions)
+    for tree in (state.root, *state.machines_dir.iterdir()):
+        for stored in certificate_files.find_certificates(tree):
+            assert certificates.is_valid_at(stored.certificate, now), stored.path
+    assert not stage.run(inventory, state, now).changes
+
+
+def test_expired_custom_ca_of_a_new_cluster_is_reported(inventory, state) -> None:
+    ca = certificates.create_ca("custom", "ecdsa-p256", DAY, NOW - 2 * DAY)
+    states.write_atomic(state.pki_dir / "ca.crt", ca.pair.certificate)
+    states.write_atomic(state.pki_dir / "ca.key", ca.pair.key)
     with pytest.raises(errors.StateError, match="expired"):
-        stage.run(inventory, state, NOW + 4000 * DAY)
+        stage.run(inventory, state, NOW)
 
 
 @pytest.mark.parametrize("algorithm", ["ecdsa-p384", "rsa-2048"])

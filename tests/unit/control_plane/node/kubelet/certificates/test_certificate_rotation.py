@@ -9,11 +9,13 @@ from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from control_plane.client import rest
 from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import tokens
 from control_plane.node.kubelet.certificates import der_parser, keys, requests, rotation, store
 
 
@@ -106,3 +108,31 @@ async def test_pending_csr_survives_api_server_outage(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(requests, "_RETRY_SECONDS", 0)
     assert await requests.obtain(Restarting(), requests.SERVING_SIGNER, "request") == "signed"
+
+
+@pytest.mark.parametrize("start_days", [100, -400], ids=["node-is-behind", "node-is-ahead"])
+async def test_node_with_a_wrong_clock_requests_one_certificate_a_minute(tmp_path, monkeypatch, start_days):
+    clock, requested = FakeClock(), []
+
+    async def signing_request(*subject):
+        requested.append(subject)
+        assert len(requested) < 100
+        return SimpleNamespace(document="request", key="key")
+
+    start = clock.now() + timedelta(days=start_days)
+    monkeypatch.setattr(keys, "generate_key_and_csr", signing_request)
+    monkeypatch.setattr(requests, "obtain", AsyncMock(return_value="certificate"))
+    year = der_parser.Validity(start, start + timedelta(days=365))
+    monkeypatch.setattr(store.CertificateStore, "validity", lambda _: year)
+    manager = rotation_for(tmp_path, clock, identity=lambda: (("n",), ("10.0.0.5",)))
+    task = asyncio.create_task(manager._rotate_serving_certificate())
+    await clock.settle()
+    for _ in range(3):
+        await clock.advance(60)
+    task.cancel()
+    assert len(requested) == 4
+
+
+def test_token_that_was_issued_in_the_future_is_refreshed():
+    token = tokens.Token("token", expires=10_000.0, lifetime=3600.0, expiration="")
+    assert token.needs_refresh(1000.0, 0.0) and not token.needs_refresh(6390.0, 0.0)
