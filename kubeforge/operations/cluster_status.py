@@ -121,6 +121,9 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         if api.problem and (has_known_cause or etcd)
         else list(diagnosis.service_problems(services, has_api=not api.problem))
     )
+    problems[:0] = (
+        f"{name}: {machine.python_problem}" for name, machine in statuses.items() if machine.python_problem
+    )
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
         problems += api.stranded.problems

@@ -9,7 +9,7 @@ import msgspec
 
 from kubeforge import fan_out
 from kubeforge.inventory import model
-from kubeforge.operations import adoption_status, service_health
+from kubeforge.operations import adoption_status, interpreter, service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
@@ -38,6 +38,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
     etcd: etcd_health.Report | None = None
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
+    python_problem: str = ""
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
@@ -47,7 +48,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         inventory, machine, adoption_status.read_progress(state)
     )
     script = f"{_unit_states_command(units, unconverted)}\n{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
-    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
+    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{interpreter.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
         script += f"\n{etcd_health.SCRIPT}"
@@ -68,6 +69,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         etcd=etcd_health.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
+        python_problem=interpreter.describe_problem(lines),
     )
 
 

@@ -95,3 +95,14 @@ def test_control_plane_machines_recover_unattended_from_invalid_certificates(age
     for name in machines:
         cluster.power_on(name)
     wait_until_healthy(cluster, checksum)
+
+
+def test_up_replaces_a_damaged_file_of_the_services(aged):
+    cluster, checksum = aged
+    name = list(cluster.addresses)[-1]
+    module = "/opt/kubeforge/venv/lib/*/site-packages/control_plane/node/kubelet/__pycache__/tokens.*.pyc"
+    cluster.on(name, f"truncate -s 100 {module} && systemctl restart --no-block kubelet")
+    assert "damaged" in cluster.kubeforge("plan", "--diff", seconds=300, expect=None).stdout
+    cluster.up()
+    wait_until_healthy(cluster, checksum)
+    assert "^python3[.]" in cluster.on(name, "apt-config dump APT::NeverAutoRemove")

@@ -3,6 +3,14 @@
   kubeforge.machine.packages:
     names: ["python{{ python_services_python }}"]
 
+- name: Keep Python after an upgrade of the distribution
+  kubeforge.machine.files:
+    files:
+      - dest: /etc/apt/apt.conf.d/52kubeforge-python
+        content: |
+          // Written by KubeForge; `kubeforge up` writes it again.
+          APT::NeverAutoRemove { "^python{{ python_services_python | replace('.', '[.]') }}$"; };
+
 - name: Install the services
   kubeforge.machine.runtime:
     bundle: "{{ python_services_bundle }}"

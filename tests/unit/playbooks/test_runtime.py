@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import os
 import random
+import sys
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.action.runtime import pack_archive, split_bundle_into_parts
@@ -24,7 +25,7 @@ def archive(tmp_path):
 
 def test_services_archive_is_unpacked_into_directory(archive, tmp_path):
     runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
-    assert sorted(os.listdir(tmp_path / "services/a")) == ["__pycache__", "module.py"]
+    assert sorted(os.listdir(tmp_path / "services/a")) == [runtime.CONTENTS, "__pycache__", "module.py"]
     assert (tmp_path / "services/a/module.py").read_bytes() == CONTENT
 
 
@@ -51,3 +52,36 @@ def test_omitted_package_changes_only_the_archive_of_the_dependencies(tmp_path):
     assert [path.name for path in smaller["packages"].wheels] == ["numpy_extras-1.whl"]
     assert smaller["packages"].digest != whole["packages"].digest
     assert smaller["services"].digest == whole["services"].digest
+
+
+SPOILERS = {
+    "empty": lambda path: path.write_bytes(b""),
+    "truncated": lambda path: os.truncate(path, path.stat().st_size // 2),
+    "zeros": lambda path: path.write_bytes(bytes(path.stat().st_size)),
+    "missing": lambda path: path.unlink(),
+}
+
+
+@pytest.mark.parametrize("damage", SPOILERS)
+def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_path, damage):
+    python = ".".join(map(str, sys.version_info[:2]))
+    (tmp_path / f"tree/lib/python{python}/site-packages").mkdir(parents=True)
+    pack_archive(tmp_path / "tree", archive)
+    root = tmp_path / "opt"
+    params = {"root": str(root), "python": python, "packages": "p", "services": "s"}
+    uploaded = params | {"packages_archive": str(archive), "services_archive": str(archive)}
+
+    def installed():
+        paths = (path for layer in ("packages", "services") for path in (root / layer).rglob("*"))
+        return {path: path.read_bytes() for path in paths if path.is_file() and not path.is_symlink()}
+
+    runtime.run(uploaded, False)
+    expected = installed()
+    assert len(expected) == 6
+    for path in expected:
+        if damage == "missing" and path.name == runtime.CONTENTS:
+            continue  # Earlier releases wrote none.
+        SPOILERS[damage](path)
+        assert runtime.run(params | {"sizes_only": damage != "zeros"}, True)["changed"], path
+        runtime.run(uploaded, False)
+        assert installed() == expected and not runtime.run(params, True)["changed"]

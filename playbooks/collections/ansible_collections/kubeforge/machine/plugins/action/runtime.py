@@ -30,7 +30,7 @@ from ansible.errors import AnsibleActionFail
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
-FORM = "2"
+FORM = "3"
 """Part of every archive's name. Increase it when the way archives are built changes."""
 OWN = "kubeforge-"
 UNWANTED = re.compile(r"(^|/)tests/|\.(pyi|pxd|pyx|h|a)$")

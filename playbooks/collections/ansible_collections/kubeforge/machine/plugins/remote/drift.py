@@ -28,6 +28,9 @@ def _describe_drift(task_call: dict[str, Any]) -> str:
     program, params = task_call["programs"][-1], task_call["params"]
     if program == "files":
         params = params | {"files": [_with_file_content(file) for file in params["files"]]}
+    elif program == "runtime":
+        # Reading every file is left to the roles, which run with `--full` and when a service fails.
+        params = params | {"sizes_only": True}
     # These two do nothing in check mode.
     elif program == "ready":
         units = systemd.show_all(params["names"])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import glob
 import gzip
+import json
 import os
 import shutil
 import subprocess
@@ -12,6 +14,41 @@ from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, releases
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+CONTENTS = ".contents.json"
+"""The size and CRC of each file that was unpacked into a tree. Trees of earlier releases have none."""
+
+
+def _checksum(path: str) -> int:
+    total = 0
+    with open(path, "rb") as file:
+        while chunk := file.read(1 << 20):
+            total = zlib.crc32(chunk, total)
+    return total
+
+
+def _record_contents(folder: str) -> None:
+    paths = [f"{parent}/{name}" for parent, _, names in os.walk(folder) for name in names]
+    contents = {path[len(folder) + 1 :]: (os.path.getsize(path), _checksum(path)) for path in paths}
+    with open(f"{folder}/{CONTENTS}", "w") as file:
+        json.dump(contents, file)
+
+
+def find_damaged_file(folder: str, *, sizes_only: bool = False) -> str:
+    """Return a file of a tree that is missing or has changed, or an empty string."""
+    path = f"{folder}/{CONTENTS}"
+    if not os.path.exists(path):
+        return ""
+    try:
+        with open(path) as file:
+            contents = json.load(file)
+        for name, (size, checksum) in contents.items():
+            path = f"{folder}/{name}"
+            if os.path.getsize(path) != size or (not sizes_only and _checksum(path) != checksum):
+                return path
+    except (OSError, ValueError):
+        return path
+    return ""
 
 
 def has_bytecode(folder: str) -> bool:
@@ -40,7 +77,7 @@ def extract(archive: str, folder: str) -> str:
 
 
 def unpack(archive: str, target: str, python: str) -> None:
-    """Unpack an archive into a directory that gets its final name only when complete."""
+    """Unpack an archive into a directory that replaces `target` only when complete."""
     parent = os.path.dirname(target)
     os.makedirs(parent, mode=0o755, exist_ok=True)
     partial_path = tempfile.mkdtemp(dir=parent, prefix=".partial-")
@@ -63,10 +100,13 @@ def unpack(archive: str, target: str, python: str) -> None:
             subprocess.run(
                 [f"/usr/bin/python{python}", "-m", "compileall", *options, partial_path], check=False
             )
+        _record_contents(partial_path)
         os.chmod(partial_path, 0o755)
         # One call for thousands of files. Without it a power cut leaves empty ones under the final name.
         if subprocess.run(["sync", "--file-system", partial_path], check=False).returncode:
             raise Failure(f"the services cannot be written to the disk in {parent}")
+        if os.path.isdir(target):
+            os.rename(target, tempfile.mkdtemp(dir=parent, prefix=".damaged-"))  # It is pruned later.
         atomic_write.replace(partial_path, target)
     except BaseException:
         shutil.rmtree(partial_path, ignore_errors=True)
@@ -81,9 +121,20 @@ def activate_virtualenv(root: str, services: str, packages: str, python: str) ->
         os.symlink(f"/usr/bin/python{python}", interpreter)
     atomic_write.sync(f"{services}/bin")
     atomic_write.write(_packages_pth_path(services, python), f"{packages}\n".encode(), mode=0o644)
-    settings = f"home = /usr/bin\ninclude-system-site-packages = false\nversion = {python}\n"
-    atomic_write.write(f"{services}/pyvenv.cfg", settings.encode(), mode=0o644)
+    atomic_write.write(f"{services}/pyvenv.cfg", _virtualenv_settings(python).encode(), mode=0o644)
     activate_services_tree(root, services)
+
+
+def _virtualenv_settings(python: str) -> str:
+    return f"home = /usr/bin\ninclude-system-site-packages = false\nversion = {python}\n"
+
+
+def _read_text(path: str) -> str:
+    try:
+        with open(path, errors="replace") as file:
+            return file.read()
+    except FileNotFoundError:
+        return ""
 
 
 def activate_services_tree(root: str, services: str) -> None:
@@ -117,24 +168,28 @@ def prune_unused_trees(folder: str, keep: set[str]) -> None:
 
 def packages_tree_of(services: str, python: str) -> str:
     """Return the packages a tree of services uses."""
-    try:
-        with open(_packages_pth_path(services, python)) as file:
-            return file.read().strip()
-    except FileNotFoundError:
-        return ""
+    # A tree that is kept for a rollback can be for the Python of an earlier release of the distribution.
+    paths = [_packages_pth_path(services, python), *glob.glob(_packages_pth_path(glob.escape(services), "*"))]
+    return next(filter(None, (_read_text(path).strip() for path in paths)), "")
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Report the missing parts. If their archives were uploaded, unpack them and switch."""
+    """Report the missing or damaged parts. If their archives were uploaded, unpack them and switch."""
     root, python = params["root"], params["python"]
     desired_paths = {layer: f"{root}/{layer}/{params[layer]}" for layer in ("packages", "services")}
-    missing_layers = [layer for layer, path in desired_paths.items() if not os.path.isdir(path)]
+    sizes_only = params.get("sizes_only", False)
+    damaged = {layer: find_damaged_file(path, sizes_only=sizes_only) for layer, path in desired_paths.items()}
+    missing_layers = [
+        layer for layer, path in desired_paths.items() if damaged[layer] or not os.path.isdir(path)
+    ]
     current_venv = os.path.realpath(f"{root}/venv")
     packages_path = packages_tree_of(desired_paths["services"], python)
     has_changed = (
         bool(missing_layers)
         or current_venv != desired_paths["services"]
         or packages_path != desired_paths["packages"]
+        or _read_text(f"{current_venv}/pyvenv.cfg") != _virtualenv_settings(python)
+        or not os.path.lexists(f"{current_venv}/bin/python3")
     )
     if has_changed and not check and all(params.get(f"{layer}_archive") for layer in missing_layers):
         if not os.path.exists(f"/usr/bin/python{python}"):
@@ -149,7 +204,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         has_changed = True
         if not check:
             os.chmod(path, mode)
-    diff = {"prepared": f"{root}/venv: services {params['services']}\n"} if has_changed else {}
+    causes = "".join(f"{path}: damaged, and replaced\n" for path in damaged.values() if path)
+    diff = {"prepared": f"{causes}{root}/venv: services {params['services']}\n"} if has_changed else {}
     return {"changed": has_changed, "lacks": missing_layers, "diff": diff}
 
 
