@@ -200,9 +200,20 @@ class Machines:
         target = await self._filter_traffic(rng.choice(self._names), rule, "", rng.uniform(10, 20))
         return f"{percent}% to {target}"
 
+    async def _etcd_leader(self) -> str | None:
+        for machine in self._names:
+            output = await asyncio.to_thread(self._cluster.etcdctl, machine, "endpoint status -w json")
+            status = json.loads(output)[0]["Status"]
+            if status.get("leader") == status["header"]["member_id"]:
+                return machine
+        return None
+
     async def _inject_delay(self, rng: random.Random) -> str:
-        """Congests the machine's link, which delays packets by up to 400 ms. Not every kernel has netem."""
-        machine = rng.choice(self._names)
+        """Congests the link of etcd's leader, which delays packets by up to 400 ms.
+
+        Not every kernel has netem.
+        """
+        machine = await self._etcd_leader() or rng.choice(self._names)
         label = await self._machine_label(machine)
         [route] = json.loads(
             await self._run_in_network_namespace(machine, "ip", "-json", "route", "show", "default")
