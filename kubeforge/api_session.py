@@ -44,6 +44,7 @@ _HEALTH_CHECK = re.compile(r"^/(readyz|livez|healthz)|^/api/v1/(nodes|namespaces
 _AGGREGATED_API = re.compile(r"^/apis/([^/]+/[^/]+$|[^/]*metrics\.k8s\.io/)")
 _STORES_NOTHING = re.compile(r"^/apis/auth\w+\.k8s\.io/|/serviceaccounts/[^/]+/token$")
 _EVICTION = re.compile(r"/pods/[^/]+/eviction$")
+_POD_REFUSAL = re.compile(r"more than one PodDisruptionBudget|it is being terminated|denied (the )?request")
 _DELETED = b'{"apiVersion": "v1", "kind": "Status", "status": "Success"}'
 
 _Result = TypeVar("_Result")
@@ -84,7 +85,7 @@ class Client(rest.Client):
         super().__init__(settings, user_agent=FIELD_MANAGER)
         self.patience = patience
         self.outage_seconds = 0.0
-        """The time that failed requests and the pauses after them have taken."""
+        """The time that outages have cost the requests which outlasted them."""
         self.uncertain_write: tuple[Exception, str] | None = None
         """The error and request of the last write that may or may not have been applied."""
         self.final_error: Exception | None = None
@@ -97,15 +98,17 @@ class Client(rest.Client):
 
     async def raw(self, method: str, path: str, **options: Any) -> bytes:
         retries, may_be_applied = waiting.ProgressTimeout(0, _FIRST_PAUSE_SECONDS), False
+        outage_seconds = 0.0
         while True:
             started_at = waiting.now()
             try:
                 response = await self.send(method, path, **options)
             except FAILURES as error:
                 self._has_responded |= isinstance(error, api_errors.StatusError)
-                if may_be_applied and method == "DELETE" and _says_object_is_gone(error):
-                    return _DELETED
                 if not is_temporary(error):
+                    self.outage_seconds += outage_seconds
+                    if may_be_applied and method == "DELETE" and _says_object_is_gone(error):
+                        return _DELETED
                     raise
                 if not _had_no_effect(error):
                     if not is_safe_to_repeat(method, path, options):
@@ -117,8 +120,9 @@ class Client(rest.Client):
                     raise
                 self.final_error = error if retries.timeout_seconds == RETRY_SECONDS[self.patience] else None
                 await retries.sleep(failure_reason(error), error=error)
-                self.outage_seconds += waiting.now() - started_at
+                outage_seconds += waiting.now() - started_at
             else:
+                self.outage_seconds += outage_seconds
                 self._has_responded = True
                 return response
 
@@ -127,7 +131,7 @@ class Client(rest.Client):
         if not isinstance(error, api_errors.StatusError):
             is_hopeless = not self._has_responded or isinstance(error.__cause__, ssl.SSLCertVerificationError)
             return brief if is_hopeless and self.patience is not Patience.LONG else full
-        if _HEALTH_CHECK.search(path) or (_EVICTION.search(path) and _had_no_effect(error)):
+        if _HEALTH_CHECK.search(path) or (_EVICTION.search(path) and is_refused_eviction(error)):
             return 0  # The response is what the caller asked for: a failed check, or a PDB's refusal.
         if _AGGREGATED_API.search(path):
             return brief  # An add-on's server can be down for days.
@@ -226,7 +230,10 @@ def wait_for(
     report: Callable[[str], None] | None = None,
     hint: str = "",
 ) -> waiting.ProgressTimeout:
-    """Return a wait that stands still during an outage, in which no component can make progress."""
+    """Return a wait that stands still during an outage, in which no component can make progress.
+
+    A request that fails in the end counts in full, or a lasting error would stretch the wait to hours.
+    """
 
     def clock() -> float:
         return waiting.now() - (api.outage_seconds if isinstance(api, Client) else 0.0)
@@ -256,6 +263,11 @@ def is_temporary(error: BaseException | None) -> bool:
     if isinstance(error, api_errors.StatusError):
         return error.code == HTTPStatus.TOO_MANY_REQUESTS or error.code >= HTTPStatus.INTERNAL_SERVER_ERROR
     return isinstance(error, rest.Unavailable)
+
+
+def is_refused_eviction(error: api_errors.StatusError) -> bool:
+    """Return whether an eviction failed because of its pod, such as for a PDB or an admission policy."""
+    return error.code == HTTPStatus.TOO_MANY_REQUESTS or bool(_POD_REFUSAL.search(error.message))
 
 
 def is_safe_to_repeat(method: str, path: str, options: dict[str, Any]) -> bool:

@@ -32,8 +32,7 @@ ANNOTATION = "kubeforge.io/migrating"
 """Its value says what to do with the cordon at the end."""
 _UNCORDON, _KEEP_CORDON = "uncordon", "keep-cordon"
 READY_SECONDS = 300.0
-SCHEDULING_SECONDS = 15.0
-"""How long pending pods get to be scheduled after a node was uncordoned."""
+SCHEDULING_SECONDS = eviction.SCHEDULING_SECONDS
 _AGAIN = "run kubeforge up again, which continues with that node"
 _STOP_SANDBOXES = """
 import asyncio, sys

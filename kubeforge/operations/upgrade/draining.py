@@ -33,7 +33,13 @@ def drain_nodes_during_block(
         state, lambda api: _annotate_schedulable_nodes(api, names), patience=api_session.Patience.LONG
     )
     drain.drain_nodes(
-        inventory, state, schedulable_nodes, progress, control_plane=True, patience=api_session.Patience.LONG
+        inventory,
+        state,
+        schedulable_nodes,
+        progress,
+        control_plane=True,
+        patience=api_session.Patience.LONG,
+        nodes_return=True,
     )
     yield
     api_session.run(

@@ -38,14 +38,20 @@ def drain_nodes(
     timeout: float = TIMEOUT_SECONDS,
     control_plane: bool = False,
     patience: api_session.Patience = api_session.Patience.NORMAL,
+    nodes_return: bool = False,
 ) -> None:
-    """Drain the nodes `names` within `timeout` seconds.
+    """Drain the nodes `names` within `timeout` seconds. `nodes_return` says that they are not removed.
 
     Raises: errors.VerifyError on timeout, or for a control-plane node unless `control_plane` allows it.
     """
     if not names or not state.super_admin_kubeconfig.exists():
         return
-    drainer = Drainer(progress, control_plane=control_plane, allows_downtime=inventory.allows_downtime)
+    drainer = Drainer(
+        progress,
+        control_plane=control_plane,
+        allows_downtime=inventory.allows_downtime,
+        nodes_return=nodes_return,
+    )
     api_session.run(
         state,
         lambda api: drainer.drain(api, names, timeout),
@@ -75,13 +81,19 @@ def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
 class Drainer:
     """Drains a set of nodes. `blocked_pods` records why pods remain, by node and pod.
 
-    If it `allows_downtime`, it protects a workload's last ready pod only for half of its timeout.
+    If it `allows_downtime`, it protects a workload's last ready pod only for half of its timeout. If the
+    `nodes_return`, that pod also goes when the others fit on no node, because they may need its own.
     """
 
     def __init__(
-        self, progress: Progress, *, control_plane: bool = False, allows_downtime: bool = False
+        self,
+        progress: Progress,
+        *,
+        control_plane: bool = False,
+        allows_downtime: bool = False,
+        nodes_return: bool = False,
     ) -> None:
-        self._allows_downtime = allows_downtime
+        self._allows_downtime, self._nodes_return = allows_downtime, nodes_return
         self._report_progress = progress
         self._is_control_plane = control_plane
         self.blocked_pods: dict[str, dict[str, str]] = {}
@@ -107,12 +119,23 @@ class Drainer:
             self._report_progress(name, "cordoning")
             await api.patch(NODES, name, {"spec": {"unschedulable": True}})
         # One loop serves all nodes, because a workload's last two pods can be on different ones.
-        evictor = eviction.Evictor(api, is_stranded=eviction.is_unschedulable)
+        evictor = eviction.Evictor(api, await self._stranded_selector(api))
         wait, pending_names = api_session.wait_for(api, timeout, POLL), list(map(meta.name_of, nodes))
         halfway = waiting.now() + timeout / 2
         while pending_names := [name for name in pending_names if await self._evict_pods(api, evictor, name)]:
             await wait.sleep("draining", error=self._timeout_error(pending_names, timeout))
             evictor.allows_downtime = self._allows_downtime and waiting.now() >= halfway
+
+    async def _stranded_selector(self, api: rest.Client) -> eviction.Selector:
+        """Return a selector for the pending pods that are not worth waiting for."""
+        if not self._nodes_return:
+            return lambda pod: self._allows_downtime and eviction.is_unschedulable(pod)
+        # These may have waited for the previous wave's nodes, and the scheduler has yet to try them again.
+        earlier = set(map(meta.uid_of, (await api.list(PODS, field_selector="spec.nodeName=")).items))
+        deadline = waiting.now() + eviction.SCHEDULING_SECONDS
+        return lambda pod: (
+            eviction.is_unschedulable(pod) and (meta.uid_of(pod) not in earlier or waiting.now() >= deadline)
+        )
 
     async def _evict_pods(self, api: rest.Client, evictor: eviction.Evictor, node: str) -> bool:
         """Evict the pods of a node that may go now, and return whether it still has any."""

@@ -13,13 +13,14 @@ from http import HTTPStatus
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, resources
+from control_plane.api import meta, resources, selectors
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import api_session
 
 Selector = Callable[[Object], bool]
-_POD_REFUSALS = ("more than one PodDisruptionBudget", "because it is being terminated")
-"""Errors that concern one pod or its namespace, and must not keep other pods from being evicted."""
+SCHEDULING_SECONDS = 15.0
+"""How long pending pods get to be scheduled after a node was uncordoned."""
 CONTROLLERS = {
     ("apps/v1", "ReplicaSet"): resources.REPLICA_SETS,
     ("apps/v1", "StatefulSet"): resources.STATEFUL_SETS,
@@ -58,14 +59,36 @@ async def desired_pods(api: rest.Client, workload: Workload) -> int | None:
         return 0
     if (resource := CONTROLLERS.get((workload.api_version, workload.kind))) is None:
         return None
+    controller = await _get_controller(api, resource, workload)
+    return pods_wanted_by(controller, workload) if controller else 0
+
+
+async def _get_controller(
+    api: rest.Client, resource: resources.GroupVersionResource, workload: Workload
+) -> Object | None:
     try:
         controller: Object = await api.get(resource, workload.name, workload.namespace)
     except api_errors.StatusError as error:
-        # A pod's owner reference can have a name that no object could have.
+        # An owner reference can have a name that no object could have.
         if api_errors.is_not_found(error) or error.reason == "BadRequest":
-            return 0
+            return None
         raise
-    return pods_wanted_by(controller, workload)
+    return controller
+
+
+async def _pods_of_deployment(api: rest.Client, workload: Workload) -> list[Object]:
+    """Return the unfinished pods of a ReplicaSet's Deployment, if that wants several."""
+    if CONTROLLERS.get((workload.api_version, workload.kind)) is not resources.REPLICA_SETS:
+        return []
+    replica_set = await _get_controller(api, resources.REPLICA_SETS, workload)
+    if not replica_set or (parent := workload_of(replica_set)).kind != "Deployment":
+        return []
+    deployment = await _get_controller(api, resources.DEPLOYMENTS, parent)
+    if not deployment or pods_wanted_by(deployment, parent) < 2:
+        return []
+    selector = selectors.from_label_selector(deployment["spec"]["selector"])
+    pods = (await api.list(resources.PODS, workload.namespace)).items
+    return [pod for pod in pods if selector.matches(meta.labels_of(pod)) and not is_finished(pod)]
 
 
 def pods_wanted_by(controller: Object, workload: Workload) -> int:
@@ -122,6 +145,9 @@ class Evictor:
         if self.allows_downtime or not is_ready(pod) or self.count_available(replicas) > 1:
             return False
         desired = await desired_pods(self._api, workload_of(pod))
+        # During a rollout, several ReplicaSets share a Deployment's replicas.
+        if desired == 1 and (pods := await _pods_of_deployment(self._api, workload_of(pod))):
+            return self.count_available(pods) <= 1
         return (sum(not meta.is_deleting(other) for other in replicas) if desired is None else desired) > 1
 
     async def evict(self, pod: Object, replicas: Sequence[Object]) -> str:
@@ -152,8 +178,7 @@ async def request_eviction(api: rest.Client, pod: Object) -> str:
         if error.code == HTTPStatus.NOT_FOUND:
             return ""
         # After a conflict, the caller's next look at the pods shows whether this one is still there.
-        is_blocked = error.code in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.CONFLICT)
-        if not is_blocked and not any(text in error.message for text in _POD_REFUSALS):
+        if error.code != HTTPStatus.CONFLICT and not api_session.is_refused_eviction(error):
             raise
         causes = (error.details or {}).get("causes") or ()
         return " ".join(cause["message"] for cause in causes if cause.get("message")) or error.message

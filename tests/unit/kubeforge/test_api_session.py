@@ -1,3 +1,4 @@
+import contextlib
 import re
 from pathlib import Path
 
@@ -119,6 +120,7 @@ def test_deletion_whose_response_was_lost_succeeds(failing):
     ("request_", "failure"),
     [
         pytest.param(evict, THROTTLED, id="pdb"),
+        pytest.param(evict, StatusError(500, "", "more than one PodDisruptionBudget"), id="two-pdbs"),
         pytest.param(lambda api: api.raw("GET", "/readyz"), BUSY, id="health-check"),
         pytest.param(SAFE["list"], StatusError(403, "Forbidden", "no"), id="forbidden"),
     ],
@@ -145,6 +147,20 @@ def test_lasting_outage_is_reported_when_the_patience_ends(failing, patience, fa
     with pytest.raises(api_session.ApiError):
         api_session.run(SERVER, SAFE["list"], patience=patience)
     assert seconds <= waiting.now() < seconds * 1.5
+
+
+@pytest.mark.parametrize("is_lasting", [False, True])
+def test_wait_stands_still_only_for_an_outage_that_ends(failing, is_lasting):
+    failing(*[BUSY] * (100_000 if is_lasting else 60))
+
+    async def poll(api):
+        wait = api_session.wait_for(api, 10)
+        with contextlib.suppress(StatusError):
+            await api.list(PODS)
+        return wait.is_expired
+
+    assert api_session.run(SERVER, poll, patience=Patience.LONG) == is_lasting
+    assert waiting.now() > 10
 
 
 def test_only_the_session_creates_rest_clients():

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from control_plane.api.errors import StatusError
-from control_plane.api.resources import NODES, PODS, REPLICA_SETS
+from control_plane.api.resources import DEPLOYMENTS, NODES, PODS, REPLICA_SETS
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Unavailable
 from kubeforge import api_session, errors, waiting
@@ -124,6 +124,7 @@ def test_drain_ignores_terminating_pods_only_on_unreachable_nodes(server, state,
         (StatusError(429, "", "later"), "later", 2),
         (StatusError(429, "", "later", {"causes": [{}, {"message": "needs 2"}]}), "needs 2", 2),
         (StatusError(500, "", "more than one PodDisruptionBudget"), "more than one PodDisruptionBudget", 2),
+        (StatusError(400, "", 'webhook "a" denied the request'), 'webhook "a" denied the request', 2),
     ],
 )
 def test_only_blocked_evictions_are_retried(server, state, response, reason, requests):
@@ -155,14 +156,19 @@ def test_other_errors_stop_the_drain(server, state, error, message):
         drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
 
 
-def add_replicas(server, nodes, *, desired=2):
-    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "controller": True}
-    server.store(
-        REPLICA_SETS, {"metadata": {"name": "web", "namespace": "ns"}, "spec": {"replicas": desired}}
-    )
-    owner["uid"] = server.find(REPLICA_SETS, "web", "ns")["metadata"].setdefault("uid", "web")
+def add_controller(server, resource, name, spec, *owners):
+    """Returns the owner reference for its objects."""
+    metadata = {"name": name, "namespace": "ns", "uid": f"{resource.kind}-{name}", "ownerReferences": owners}
+    server.store(resource, {"metadata": metadata, "spec": spec})
+    uid = server.find(resource, name, "ns")["metadata"]["uid"]
+    return {"apiVersion": "apps/v1", "kind": resource.kind, "name": name, "uid": uid, "controller": True}
+
+
+def add_replicas(server, nodes, *parents, desired=2, replica_set="web"):
+    owner = add_controller(server, REPLICA_SETS, replica_set, {"replicas": desired}, *parents)
     for name, node in nodes.items():
         metadata = {"name": name, "namespace": "ns", "uid": name, "ownerReferences": [owner]}
+        metadata["labels"] = {"app": "web"}
         condition = (
             {"type": "Ready", "status": "True"} if node else {"type": "PodScheduled", "status": "False"}
         )
@@ -194,12 +200,39 @@ def test_drain_evicts_the_last_ready_pod_in_the_end_if_downtime_is_allowed(serve
     [
         pytest.param({"a": "w1"}, 1, id="single-replica"),
         pytest.param({"a": "w1", "b": "w2"}, 2, id="ready-elsewhere"),
-        pytest.param({"a": "w1", "b": ""}, 2, id="no-other-node"),
     ],
 )
 def test_drain_evicts_a_pod_when_waiting_would_not_help(server, state, nodes, desired):
     add_replicas(server, nodes, desired=desired)
     drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert server.evicted == ["a"]
+
+
+def test_drain_keeps_the_last_ready_pod_of_a_deployment_during_its_rollout(server, state):
+    spec = {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}}
+    deployment = add_controller(server, DEPLOYMENTS, "web", spec)
+    add_replicas(server, {"a": "w1"}, deployment, desired=1, replica_set="old")
+    add_replicas(server, {"b": "w1"}, deployment, desired=1, replica_set="new")
+    with pytest.raises(errors.VerifyError, match="ns/b: it is the last ready pod"):
+        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+    assert server.evicted == ["a"]
+
+
+def test_removal_keeps_the_last_ready_pod_if_the_others_fit_on_no_node(server, state):
+    add_replicas(server, {"a": "w1", "b": ""})
+    with pytest.raises(errors.VerifyError, match="ns/a: it is the last ready pod"):
+        drain.drain_nodes(INVENTORY, state, ["w1"], lambda *_: None)
+    assert not server.evicted
+    drain.drain_nodes(SimpleNamespace(allows_downtime=True), state, ["w1"], server.report)
+    assert server.evicted == ["a"]
+
+
+def test_next_wave_lets_the_scheduler_place_the_pods_that_waited_for_the_last_one(server, state):
+    add_replicas(server, {"a": "w1", "b": ""})
+    with pytest.raises(errors.VerifyError, match="ns/a: it is the last ready pod"):
+        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5, nodes_return=True)
+    assert not server.evicted
+    drain.drain_nodes(INVENTORY, state, ["w1"], lambda *_: None, nodes_return=True)
     assert server.evicted == ["a"]
 
 
