@@ -51,6 +51,10 @@ def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
 
 def remove_members(context: Context, outcome: Outcome) -> Outcome:
     """Remove machines that were dropped from the inventory, or whose roles or address changed."""
+    # The control plane, for example, loses its taint with the last worker.
+    builtin_objects.open_nodes(
+        outcome.inventory, context.state, [member.name for member in outcome.departing]
+    )
     _remove_from_cluster(context, outcome, outcome.departing)
     # Machines that rejoin have been reset, so their facts are stale.
     fresh_facts = {

@@ -43,7 +43,12 @@ _FLAGS = {
         "tls-cert-file",
         "tls-private-key-file",
     ),
-    "kube-controller-manager": ("allocate-node-cidrs", "cluster-cidr", "service-cluster-ip-range"),
+    "kube-controller-manager": (
+        "allocate-node-cidrs",
+        "cluster-cidr",
+        "root-ca-file",
+        "service-cluster-ip-range",
+    ),
 }
 """The flags that are taken from the machine. The cluster restarts when they or their files change."""
 _IDLE_TICK_SECONDS, _IDLE_CPU_SECONDS, _MAX_TICKS = 0.002, 0.0006, 2000
@@ -189,9 +194,10 @@ class _Server:
         # The components in this process have a certificate from the development cluster's own CA.
         own_ca = credentials.CertificateAuthority(self._directory / "dev/pki").certificate_pem.decode()
         for flag, value, content in self._flags:
+            copy = files / flag.partition("=")[2]
             if content is not None:
-                (files / Path(value).name).write_text(content + (own_ca if "client-ca" in flag else ""))
-            arguments.append(f"{flag}={value if content is None else files / Path(value).name}")
+                copy.write_text(content + (own_ca if "client-ca" in flag else ""))
+            arguments.append(f"{flag}={value if content is None else copy}")
         cluster = _Running(options.check(options.FLAG_SET.parse(arguments)), self._directory / "dev")
         cluster._datastore_path, cluster._clock = self._machines["cp1"].path(machines.DATASTORE), self._clock
         stop, ready = asyncio.Event(), asyncio.Event()

@@ -58,6 +58,7 @@ OPERATIONS = {
     ),
     "upgrade": Operation(release="1.1.0+bbbbbbbb"),
     "remove": Operation("remove w2 --yes", workers=("w1",)),
+    "last-workers": Operation("up --yes", workers=(), preparation=("stop_database",)),
     "restore": Operation(
         "restore {directory}/backup.tar --yes",
         preparation=("backup {directory}/backup.tar", "damage_settings"),

@@ -86,6 +86,10 @@ async def reject_replacements(api: rest.Client) -> None:
     await api.create(resources.VALIDATING_ADMISSION_POLICY_BINDINGS, metadata | {"spec": binding})
 
 
+async def stop_database(api: rest.Client) -> None:
+    await api.patch(resources.STATEFUL_SETS, "database", {"spec": {"replicas": 0}}, "shop")
+
+
 async def damage_settings(api: rest.Client) -> None:
     await api.patch(resources.CONFIG_MAPS, "settings", {"data": {"color": "damaged"}}, "shop")
 

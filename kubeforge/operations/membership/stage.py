@@ -113,7 +113,15 @@ def remove_machines(
             if voter_connection:
                 etcd.check(*voter_connection, member.name)
             if not force:
-                drain.drain_nodes(inventory, state, names, progress, timeout=timeout, control_plane=True)
+                drain.drain_nodes(
+                    inventory,
+                    state,
+                    names,
+                    progress,
+                    timeout=timeout,
+                    control_plane=True,
+                    nodes_return=set(names) <= set(rejoining),
+                )
             # The drain needs the kubelets. Nothing has been destroyed yet.
             warnings += credentials.revoke(inventory, state, names, force=force)
             if voter_connection:

@@ -7,6 +7,7 @@ before their bootstrap token exists.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import datetime
 from collections.abc import Callable, Collection, Iterable
 from threading import Event
@@ -103,6 +104,27 @@ def apply(
         state,
         lambda api: _apply_and_label_nodes(api, inventory, state, progress, bootstrap_token, removes=removes),
     )
+
+
+def open_nodes(inventory: model.Inventory, state: states.ClusterState, leaving: Collection[str]) -> None:
+    """Update the labels and taints of the nodes that stay, so that they can take the pods of `leaving`.
+
+    A node that gets a new taint is left for `run`, because its pods may need machines that have yet to join.
+    """
+
+    async def patch_nodes(api: rest.Client) -> None:
+        for node in (await api.list(api_resources.NODES)).items:
+            machine = inventory.find_machine(node["metadata"]["name"])
+            if machine and machine.is_node and machine.name not in leaving:
+                taints = node_labeling.patch(inventory, machine, node).get("spec", {}).get("taints", ())
+                if all(taint in (node["spec"].get("taints") or ()) for taint in taints):
+                    await _patch_node(api, inventory, machine, node)
+
+    if state.super_admin_kubeconfig.exists():
+        with contextlib.suppress(
+            api_session.ApiError
+        ):  # The removal explains an outage, such as lost quorum.
+            api_session.run(state, patch_nodes, repeatable=True)
 
 
 def plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
