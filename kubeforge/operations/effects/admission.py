@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 
 import msgspec
@@ -15,6 +15,8 @@ from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import api_session
 from kubeforge.operations.effects import requirements
+from kubeforge.operations.effects.snapshot import Snapshot
+from kubeforge.operations.migration import webhooks
 
 _SET_BY_THE_CLUSTER = ("nodeName", "priority", "preemptionPolicy", "overhead", "ephemeralContainers")
 _PREFIX = re.compile(r'^pods? "[^"]*" is forbidden: ')
@@ -85,6 +87,28 @@ async def check(
         # An operator may build its pods differently, or be the only user that a policy allows.
         return Verdict(message, is_certain=controller is not None or bool(_BUILT_IN_CHECK.match(message)))
     return Verdict()
+
+
+def self_guarding_pods(cluster: Snapshot, ready_pods: Sequence[Object]) -> Iterator[tuple[str, str]]:
+    """Yield the UID of each pod that alone serves a webhook which its replacement needs, and that webhook.
+
+    A dry run cannot show this, because the pod still admits it.
+    """
+    for configuration in (item for kind in webhooks.CONFIGURATIONS for item in cluster.all(kind.kind)):
+        for webhook in configuration.get("webhooks") or ():
+            key = webhooks.service_of(webhook)
+            service, namespace = cluster.get("Service", *key), cluster.get("Namespace", "", key.namespace)
+            if not service or not namespace or not (selector := service["spec"].get("selector")):
+                continue
+            backends = [
+                pod
+                for pod in ready_pods
+                if meta.namespace_of(pod) == key.namespace and selector.items() <= meta.labels_of(pod).items()
+            ]
+            if len(backends) == 1 and webhooks.must_admit(
+                webhook, "CREATE", "pods", meta.labels_of(backends[0]), namespace
+            ):
+                yield meta.uid_of(backends[0]), webhook["name"]
 
 
 def _quota_problem(pod: Object, exceeded: re.Match[str], quotas: Sequence[Object]) -> str:

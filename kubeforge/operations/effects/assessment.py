@@ -10,7 +10,7 @@ import asyncio
 import collections
 from collections.abc import Iterator, Mapping, Sequence
 
-from control_plane.api import meta, node_storage
+from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge import api_session, errors
@@ -95,6 +95,7 @@ class _Assessment:
         quotas = collections.defaultdict(list)
         for quota in self._cluster.all("ResourceQuota"):
             quotas[meta.namespace_of(quota)].append(quota)
+        self._check_self_guarding_webhooks()
         remaining = iter(self._fates)
 
         async def check_remaining() -> None:
@@ -109,6 +110,17 @@ class _Assessment:
                     group.create_task(check_remaining())
         except ExceptionGroup as failures:
             raise failures.exceptions[0] from failures
+
+    def _check_self_guarding_webhooks(self) -> None:
+        try:
+            ready_pods = list(filter(self._is_serving, self._running))
+            webhooks = dict(admission.self_guarding_pods(self._cluster, ready_pods))
+        except model.MALFORMED as error:
+            return self._notes.append(f"the pods of admission webhooks were not checked: {error}")
+        for fate in (fate for _, fates in self._fates for fate in fates):
+            if fate.is_evicted and not fate.obstacle and (name := webhooks.get(meta.uid_of(fate.pod))):
+                fate.obstacle = f"it alone serves the webhook {name}, which must admit its new pod"
+                fate.needs_node = False
 
     async def _check_workload(
         self, api: rest.Client, owner: Owner, evicted: Sequence[Fate], quotas: Sequence[Object]
@@ -188,8 +200,8 @@ class _Assessment:
             serving = [fate for fate in group if self._is_serving(fate.pod)]
             first = (serving or group)[0]
             reason = first.obstacle
-            if outcome == "restarts" and serving and sum(map(self._is_serving, pods)) == 1:
-                reason = _last_pod_warning(first, owner.wanted_pods or len(pods))
+            if outcome == "restarts" and serving and sum(map(self._is_serving, pods)) == len(serving):
+                reason = _outage_warning(serving, owner.wanted_pods or len(pods))
             yield model.WorkloadEffect(
                 workload=owner.ref,
                 uid=owner.workload.uid,
@@ -207,7 +219,7 @@ class _Assessment:
         for volume in self._cluster.all("PersistentVolume"):
             spec, owner = volume["spec"], _owner_of(volume)
             size = (spec.get("capacity") or {}).get("storage", "")
-            node = meta.labels_of(volume).get(node_storage.NODE_LABEL, "")
+            node = nodes.local_node_of(volume)
             cause = deleted.get(owner) or deleted.get(Ref("Namespace", "", owner.namespace))
             if node in removed:
                 yield model.DataLoss(
@@ -243,7 +255,17 @@ def _owner_of(volume: Object) -> Ref:
     return Ref("PersistentVolume", "", meta.name_of(volume))
 
 
-def _last_pod_warning(fate: Fate, wanted: int) -> str:
+def _outage_warning(serving: Sequence[Fate], wanted: int) -> str:
+    """Return what to know about the restart of all of a workload's ready pods."""
+    fate = serving[0]
+    if serving[1:]:
+        is_one_node = len({other.pod["spec"]["nodeName"] for other in serving}) == 1
+        stop_together = all(
+            other.action == "expel" or (other.action == "reboot" and is_one_node) for other in serving
+        )
+        return (
+            "it is unavailable for a while, because all its ready pods stop at once" if stop_together else ""
+        )
     if fate.action in ("drain", "migrate") and wanted > 1:
         return (
             f"only 1 of {wanted} pods is ready, so its eviction waits for another one, unless you add "

@@ -8,7 +8,7 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge.operations.effects.model import Ref
-from kubeforge.operations.migration import workloads
+from kubeforge.operations.migration import webhooks, workloads
 
 _WHOLE = (
     resources.NODES,
@@ -17,6 +17,8 @@ _WHOLE = (
     resources.PERSISTENT_VOLUMES,
     resources.PERSISTENT_VOLUME_CLAIMS,
     resources.RESOURCE_QUOTAS,
+    resources.SERVICES,
+    *webhooks.CONFIGURATIONS,
     resources.DEPLOYMENTS,
     *workloads.CONTROLLERS.values(),
 )

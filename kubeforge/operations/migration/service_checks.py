@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
-from control_plane.api import address_reassignment, meta, quantity, selectors
+from control_plane.api import address_reassignment, meta, quantity
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
-from control_plane.api.resources import NAMESPACES, RESOURCE_QUOTAS, SERVICES, GroupVersionResource
+from control_plane.api.resources import NAMESPACES, RESOURCE_QUOTAS, SERVICES
 from control_plane.client import rest
-from kubeforge.operations.migration import pod_restarts, service_moves
+from kubeforge.operations.migration import pod_restarts, service_moves, webhooks
 from kubeforge.operations.service_ips import aliases, detour, targets
 
 _MOST_REJECTIONS = 10
-_WEBHOOK_CONFIGURATIONS = tuple(
-    GroupVersionResource("admissionregistration.k8s.io", "v1", f"{kind.lower()}s", kind, False)
-    for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
-)
 
 
 def pins_cluster_ip(service: Object) -> bool:
@@ -63,10 +59,10 @@ async def detour_problems(api: rest.Client, moving: Sequence[Object]) -> list[st
             f"balancers of these Services: {pod_restarts.list_names(names)}; for the time of the change, run "
             "KubeForge's kube-apiserver (see upstream.components), or give them the type ClusterIP"
         )
-    if webhooks := await _find_self_blocking_webhooks(api, moving):
+    if blocking := await _find_self_blocking_webhooks(api, moving):
         problems.append(
             "these admission webhooks would be unreachable while their own Service moves, and block that "
-            f"move: {pod_restarts.list_names(webhooks)}; exclude their namespace with a "
+            f"move: {pod_restarts.list_names(blocking)}; exclude their namespace with a "
             "namespaceSelector, or set failurePolicy: Ignore for the time of the change"
         )
     return [*problems, *_quota_problems((await api.list(RESOURCE_QUOTAS)).items, moving)]
@@ -92,33 +88,16 @@ async def _find_self_blocking_webhooks(api: rest.Client, moving: Sequence[Object
     The API server cannot call them while that is an ExternalName Service, so it would stay one.
     """
     backends, names = {meta.key_of(service): service for service in moving}, []
-    for resource in _WEBHOOK_CONFIGURATIONS:
+    for resource in webhooks.CONFIGURATIONS:
         for configuration in (await api.list(resource)).items:
             for webhook in configuration.get("webhooks") or ():
-                reference = webhook["clientConfig"].get("service") or {}
-                key = meta.ObjectKey(reference.get("namespace", ""), reference.get("name", ""))
-                if key in backends and _guards_move(
-                    webhook, backends[key], await api.get(NAMESPACES, key.namespace)
+                if (key := webhooks.service_of(webhook)) not in backends:
+                    continue
+                namespace = await api.get(NAMESPACES, key.namespace)
+                writes = {"UPDATE": meta.labels_of(backends[key]), "CREATE": {aliases.LABEL: key.name}}
+                if any(
+                    webhooks.must_admit(webhook, operation, "services", labels, namespace)
+                    for operation, labels in writes.items()
                 ):
                     names.append(webhook["name"])
     return names
-
-
-def _guards_move(webhook: Object, service: Object, namespace: Object) -> bool:
-    """Return whether the move needs this webhook. One with matchConditions may exclude the Service."""
-
-    def selects(field: str, labels: Mapping[str, str]) -> bool:
-        return selectors.from_label_selector(webhook.get(field) or {}).matches(labels)
-
-    if webhook.get("failurePolicy") == "Ignore" or webhook.get("matchConditions"):
-        return False
-    writes = {"UPDATE": meta.labels_of(service), "CREATE": {aliases.LABEL: meta.name_of(service)}}
-    return selects("namespaceSelector", meta.labels_of(namespace)) and any(
-        {"", "*"} & set(rule["apiGroups"])
-        and {"services", "*", "*/*"} & set(rule["resources"])
-        and {operation, "*"} & set(rule["operations"])
-        and rule.get("scope") != "Cluster"
-        and selects("objectSelector", labels)
-        for rule in webhook.get("rules") or ()
-        for operation, labels in writes.items()
-    )

@@ -173,6 +173,13 @@ def test_removed_node_takes_down_the_pods_that_fit_nowhere_else(site: Site) -> N
     workload_guard.drain_check(allowed, site.inventory(), "")([SECOND])
 
 
+def test_unused_local_volume_of_another_provisioner_is_lost_with_its_node(site: Site) -> None:
+    site.local_volume(SECOND)
+    site.patch(resources.PERSISTENT_VOLUMES, site.namespace, {"metadata": {"labels": None}})
+    eventually(lambda: site.items(resources.PERSISTENT_VOLUME_CLAIMS)[0]["status"]["phase"] == "Bound", "it")
+    assert [loss.volume for loss in site.effects(removed={SECOND: "removed"}).data] == [f"1Gi on {SECOND}"]
+
+
 def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(site: Site) -> None:
     site.deploy("db", volumes=site.local_volume(FIRST))
     site.deploy("web", on=FIRST)
@@ -239,6 +246,46 @@ def test_admission_is_asked_once_for_each_workload_and_a_pod_frees_its_quota(sit
     eventually(
         lambda: "violates PodSecurity" in reasons(site.effects(replacements=EVERY_POD))["db"], "the rejection"
     )
+
+
+def test_only_pod_of_a_webhook_cannot_admit_its_own_replacement(site: Site) -> None:
+    replicas = {"alone": 1, "pair": 2, "optional": 1, "exempt": 1}
+    for name, count in replicas.items():
+        site.deploy(name, count)
+        site.create(resources.SERVICES, name, spec={"selector": {"app": name}, "ports": [{"port": 443}]})
+    site.wait_for_ready(5)
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
+    webhooks = [
+        {
+            "name": f"{name}.example.com",
+            "clientConfig": {"service": {"namespace": site.namespace, "name": name}},
+            "rules": [rule],
+            "failurePolicy": "Ignore" if name == "optional" else "Fail",
+            "objectSelector": {"matchLabels": {"app": "other" if name == "exempt" else name}},
+        }
+        for name in replicas
+    ]
+    read = snapshot.read
+
+    async def read_with_webhooks(api):
+        """Simulated pods serve no webhook, so the API server must not call these."""
+        cluster, kind = await read(api), "MutatingWebhookConfiguration"
+        cluster.objects[kind] = {Ref(kind, "", "policy"): {"webhooks": webhooks}}
+        return cluster
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(snapshot, "read", read_with_webhooks)
+        found = reasons(site.effects(replacements=EVERY_POD))
+    assert found == {"alone": "it alone serves the webhook alone.example.com, which must admit its new pod"}
+
+
+def test_plan_says_when_all_ready_pods_stop_at_once(site: Site) -> None:
+    site.deploy("together", 2, on=FIRST)
+    site.wait_for_ready(2)
+    evicting = site.inventory(machine(FIRST, taints=({"key": "a", "effect": "NoExecute"},)), machine(SECOND))
+    for effects in (site.effects(evicting, changes_nodes=True), site.effects(rebooted={FIRST: "rebooted"})):
+        assert "all its ready pods stop at once" in effects.workloads[0].reason
+    assert not site.effects(site.inventory(), drained={FIRST: "drained"}).workloads[0].reason
 
 
 def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None:
