@@ -90,6 +90,7 @@ def _service_ranges(inventory: model.Inventory) -> restored_services.Ranges | No
         service_cidr=settings.service_cidr,
         kept=tuple(network for cidr in settings.extra_service_cidrs for network in cidr.all_networks),
         fixed=fixed,
+        external_dns=settings.dns.address if settings.dns.provider == "external" else None,
         keeps_old_ips=migration is not None and (migration.kind, migration.phase) == ("service_cidr", "move"),
     )
 
@@ -155,6 +156,7 @@ def plan_adaptation(
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
         service_ranges=_service_ranges(inventory),
         network=_network(inventory),
+        is_migrating=inventory.migration is not None,
     )
     try:
         adaptation = restored_objects.adapt_backup(contents.found, target, given or NO_KEYS)

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from control_plane.api import node_addresses
 from control_plane.api.meta import Object
 from kubeforge.config import families, network_plugins
+from kubeforge.stages.builtin_objects import drain
 
 _CIDRS = ("podCIDR", "podCIDRs")
 _CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
@@ -44,6 +45,17 @@ def restore_for_same_cluster(
     live_cidrs = {name: live["spec"][name] for name in _CIDRS if name in live["spec"]} if live else {}
     spec = saved.get("spec") or {}
     return saved if live_cidrs.items() <= spec.items() else {**saved, "spec": spec | live_cidrs}
+
+
+def without_migration_cordon(saved: Object) -> Object:
+    """Undo the cordon of a migration that has finished since the backup, because no later run would."""
+    annotations = dict(saved["metadata"].get("annotations") or {})
+    if (ending := annotations.pop(drain.MIGRATION_ANNOTATION, None)) is None:
+        return saved
+    spec = dict(saved.get("spec") or {})
+    if ending == drain.UNCORDON:
+        spec.pop("unschedulable", None)
+    return {**saved, "metadata": {**saved["metadata"], "annotations": annotations}, "spec": spec}
 
 
 def _with_present_plugin(saved: Object, live: Object | None) -> Object:

@@ -70,6 +70,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     gateways: Sequence[str] | None = None
     service_ranges: restored_services.Ranges | None = None
     network: restored_network.Network | None = None
+    is_migrating: bool = False
 
     def encrypt(self, original: Entry, key: str, plaintext: bytes) -> bytes:
         """Encrypt a changed object. With a custom configuration, it keeps the key of `original`."""
@@ -294,6 +295,7 @@ class _Adapter:
             return None
         self.restored_nodes.add(name)
         if not self.is_other_cluster:
+            node = node if target.is_migrating else nodes.without_migration_cordon(node)
             return nodes.restore_for_same_cluster(node, target.live.get(name), target.all_pod_cidrs)
         new_obj = nodes.restore_for_other_cluster(
             node, target.live.get(name), target.taints.get(name), target.pod_cidr

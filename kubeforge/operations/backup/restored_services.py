@@ -26,12 +26,14 @@ class Ranges(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's `service_cidr`, the other ranges that Services may stay in, and fixed addresses.
 
     With `keeps_old_ips`, a change is under way, and some pods and kubelets still know the old addresses.
+    `external_dns` is the address at which pods expect a Service of the user's.
     """
 
     service_cidr: families.Networks
     kept: tuple[families.Network, ...] = ()
     fixed: Mapping[meta.ObjectKey, families.Address] = {}
     keeps_old_ips: bool = False
+    external_dns: families.Address | None = None
 
 
 def adapt(objects: Mapping[str, Object], ranges: Ranges) -> tuple[dict[str, Object | None], list[str]]:
@@ -71,7 +73,12 @@ def adapt(objects: Mapping[str, Object], ranges: Ranges) -> tuple[dict[str, Obje
     note = (
         f"the backup is from before a change of service_cidr, so {len(moving)} Services get new cluster IPs"
     )
-    return changes, [note] if moving else []
+    notes, name_server = [note] if moving else [], ranges.external_dns
+    if moving and name_server and name_server in new and name_server not in used:
+        notes.append(
+            f"no Service has dns.address {name_server}; recreate your DNS Service with that clusterIP"
+        )
+    return changes, notes
 
 
 def _owner_key(alias: Object) -> str:

@@ -28,9 +28,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import drain, eviction
 from kubeforge.state import local as states
 
-ANNOTATION = "kubeforge.io/migrating"
-"""Its value says what to do with the cordon at the end."""
-_UNCORDON, _KEEP_CORDON = "uncordon", "keep-cordon"
+ANNOTATION = drain.MIGRATION_ANNOTATION
 READY_SECONDS = 300.0
 SCHEDULING_SECONDS = eviction.SCHEDULING_SECONDS
 _AGAIN = "run kubeforge up again, which continues with that node"
@@ -181,7 +179,7 @@ def _is_marked(node: Object) -> bool:
 
 def is_cordoned_by_user(node: Object) -> bool:
     annotations = meta.annotations_of(node)
-    is_ours = annotations.get(ANNOTATION) == _UNCORDON or draining.DRAINED_ANNOTATION in annotations
+    is_ours = annotations.get(ANNOTATION) == drain.UNCORDON or draining.DRAINED_ANNOTATION in annotations
     return bool(node["spec"].get("unschedulable")) and not is_ours
 
 
@@ -219,7 +217,7 @@ class _NodeRun:
         if not _is_marked(node):
             node = await self._wait_until_ready(api)
         self._report("cordoning")
-        ending = _KEEP_CORDON if is_cordoned_by_user(node) else _UNCORDON
+        ending = drain.KEEP_CORDON if is_cordoned_by_user(node) else drain.UNCORDON
         annotations = {ANNOTATION: ending, draining.DRAINED_ANNOTATION: None}
         return await api.patch(
             NODES, self._name, {"metadata": {"annotations": annotations}, "spec": {"unschedulable": True}}
@@ -245,7 +243,7 @@ class _NodeRun:
     async def _return_to_service(self, api: rest.Client) -> None:
         ending = meta.annotations_of(await api.get(NODES, self._name)).get(ANNOTATION)
         pending = [pod for pod in await self._list_pods(api, "") if eviction.is_unschedulable(pod)]
-        if ending == _UNCORDON:
+        if ending == drain.UNCORDON:
             self._report("uncordoning")
             await api.patch(NODES, self._name, {"spec": {"unschedulable": None}})
             await self._wait_for_pods(api, set(map(meta.uid_of, pending)))

@@ -25,6 +25,9 @@ Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 600.0
 """Seconds allowed for draining all nodes."""
 POLL = 1.0
+MIGRATION_ANNOTATION = "kubeforge.io/migrating"
+"""Marks the node that a migration is changing. Its value says what to do with the cordon at the end."""
+UNCORDON, KEEP_CORDON = "uncordon", "keep-cordon"
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 

@@ -11,6 +11,7 @@ from control_plane.api import address_reassignment
 from control_plane.apiserver.storage import sqlite_table
 from kubeforge.inventory import model
 from kubeforge.operations.backup import restore_preparation
+from kubeforge.operations.migration import node_by_node
 from kubeforge.state.local import ClusterState
 from tests.unit.kubeforge.operations.backup.stored_objects import fake_ca_pem, root_ca, stored_entry
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
@@ -41,7 +42,7 @@ SERVICES = (
 )
 
 
-def adapt(directory, stored, migration=None, ca="same", **settings):
+def plan(directory, stored, migration=None, ca="same", **settings):
     table = sqlite_table.Table(directory / "state.db")
     for entry in (root_ca(ca), *stored):
         table.create(*entry, 0)
@@ -53,8 +54,11 @@ def adapt(directory, stored, migration=None, ca="same", **settings):
     inventory = load_inventory(directory, control_planes=1, datastore="sqlite", api={}, **settings)
     with restore_preparation.open_backup(directory / "state.db") as contents:
         inventory = msgspec.structs.replace(inventory, migration=migration)
-        changes = restore_preparation.plan_adaptation(contents, inventory, state).changes
-    return {key: value and json.loads(value) for key, value in changes.items()}
+        return restore_preparation.plan_adaptation(contents, inventory, state)
+
+
+def adapt(*arguments, **settings):
+    return {key: value and json.loads(value) for key, value in plan(*arguments, **settings).changes.items()}
 
 
 def addresses(changes):
@@ -131,6 +135,27 @@ def test_backup_must_have_the_plugin_that_the_nodes_run(
         assert problem and problem in error.message and "use a later backup" in error.hint
     else:
         assert not problem
+
+
+@pytest.mark.parametrize(("ending", "spec"), [("uncordon", {}), ("keep-cordon", {"unschedulable": True})])
+def test_node_that_a_finished_change_had_cordoned_is_schedulable_again(tmp_path, ending, spec) -> None:
+    metadata = {"name": "cp1", "annotations": {node_by_node.ANNOTATION: ending}}
+    stored = [stored_entry("minions/cp1", metadata=metadata, spec={"unschedulable": True})]
+    node = adapt(tmp_path, stored)["/registry/minions/cp1"]
+    assert (node["metadata"]["annotations"], node["spec"]) == ({}, spec)
+    (tmp_path / "unfinished").mkdir()
+    step = model.Migration(kind="pod_cidr", phase="move", step="", other={"pod_cidr": "172.21.0.0/16"})
+    assert adapt(tmp_path / "unfinished", stored, step) == {}
+
+
+def test_restore_says_if_no_service_has_the_address_of_an_external_dns(tmp_path) -> None:
+    def notes(name, address):
+        (tmp_path / name).mkdir()
+        dns = {"provider": "external", "address": address}
+        return "".join(plan(tmp_path / name, SERVICES, service_cidr=NEW, dns=dns).notes)
+
+    assert "no Service has dns.address 172.20.0.53" in notes("other", "172.20.0.53")
+    assert "dns.address" not in notes("same", "172.20.0.10") + notes("cache", "169.254.25.10")
 
 
 def test_calico_pools_from_before_a_change_of_pod_cidr_are_rejected(tmp_path) -> None:
