@@ -10,6 +10,7 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common, output
 from kubeforge.inventory import members, model
+from kubeforge.operations.effects import guard
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import kubernetes_rollback, waves
 from kubeforge.operations.upgrade import rollback as rollouts
@@ -27,6 +28,9 @@ _KUBERNETES_STAGES = ("preflight", "pki", "bundle", "converge", "builtin_objects
 def rollback(
     inventory: common.InventoryOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    allow_downtime: Annotated[
+        bool, typer.Option(guard.FLAG, help="Let drains evict a workload's last ready pod.")
+    ] = False,
 ) -> None:
     """Return to the release or Kubernetes version from before the last upgrade, in a rolling update."""
     cluster_inventory, state = common.open_cluster(inventory)
@@ -47,7 +51,14 @@ def rollback(
         finally:
             view.close()
         if older_version := kubernetes_rollback.find_rollback(connected_inventory, facts_by_name, state):
-            _roll_back_kubernetes(connected_inventory, state, active_session, older_version, yes=yes)
+            _roll_back_kubernetes(
+                connected_inventory,
+                state,
+                active_session,
+                older_version,
+                yes=yes,
+                allows_downtime=allow_downtime,
+            )
             return
         target_release = rollouts.plan_rollback(
             connected_inventory, facts_by_name, identity.cluster_fingerprint(state)
@@ -90,6 +101,7 @@ def _roll_back_kubernetes(
     target: kubernetes_rollback.Rollback,
     *,
     yes: bool,
+    allows_downtime: bool,
 ) -> None:
     """Run the stages of `up` with the older binaries that the machines have kept."""
     if planning.plan_departures(inventory, state):
@@ -114,6 +126,7 @@ def _roll_back_kubernetes(
             held=active_session,
             risks_confirmed=True,
             kept_packages=target.packages,
+            allows_downtime=allows_downtime,
         )
         pipeline.run(context, kubernetes_rollback.with_version(inventory, target.to), stages)
     common.print_lines(

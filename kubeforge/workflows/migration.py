@@ -50,6 +50,7 @@ def run(
     """
     follow_ups: list[str] = []
     context = msgspec.structs.replace(context, checks_workloads=True)
+    inventory = msgspec.structs.replace(inventory, allows_downtime=context.allows_downtime)
     try:
         if unfinished := record.read(context.state):
             steps = schedule.remaining_steps(unfinished, inventory)

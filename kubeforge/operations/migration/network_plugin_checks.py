@@ -24,7 +24,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.migration import network_plugin_addons as addons
 from kubeforge.operations.migration import network_plugin_addresses as addresses
 from kubeforge.operations.migration import network_plugin_calico as calico
-from kubeforge.operations.migration import node_by_node, pod_restarts
+from kubeforge.operations.migration import node_by_node, pod_restarts, workloads
 from kubeforge.operations.migration.network_plugin_steps import block_size, can_take_any_pod
 from kubeforge.stages.addons import cni_manifests, sources
 from kubeforge.stages.builtin_objects import drain
@@ -99,7 +99,8 @@ def problems(
 ) -> Iterator[str]:
     """Yield why the cluster cannot change from `old` to this inventory, whose add-ons are `listed`."""
     yield from node_by_node.problems(cluster.nodes)
-    yield from _budget_problems(cluster)
+    if not inventory.allows_downtime:
+        yield from _budget_problems(cluster)
     node_names = set(map(meta.name_of, cluster.nodes))
     if unlisted := node_names - {machine.name for machine in inventory.cluster}:
         yield (
@@ -168,7 +169,8 @@ def _budget_problems(cluster: Cluster) -> Iterator[str]:
             yield (
                 f"the PodDisruptionBudget {meta.key_of(budget)} allows {allowed} disruptions, but "
                 f"more of its pods cannot leave {pod_restarts.list_names(names)}, and must stop when the "
-                f"plugin changes there; add a node for them, or {remedy} the change"
+                f"plugin changes there; add a node for them, {remedy} the change, or add "
+                f"{workloads.DOWNTIME_FLAG}"
             )
 
 

@@ -261,7 +261,7 @@ def _move_services(run: interface.Run) -> None:
         wait = api_session.wait_for(api, _REPLACEMENT_SECONDS, hint=hint)
         while not any(map(is_usable, (await api.list(SERVICE_CIDRS)).items)):
             await wait.sleep(f"no ServiceCIDR for {run.change.new[_CIDR]} is ready")
-        await service_moves.move_services(api, target, run.reporter)
+        await service_moves.move_services(api, target, run.reporter, allows_downtime=bool(run.downtime))
 
     _call(run.state, move, api_session.Patience.LONG)
 
@@ -302,7 +302,8 @@ def _replace_default(run: interface.Run) -> None:
 def _replace_pods(run: interface.Run) -> None:
     async def replace(api: rest.Client) -> None:
         # Services that were created since the last step must move before their clients restart.
-        await service_moves.move_services(api, _target(run.change, run.inventory, run.state), run.reporter)
+        target = _target(run.change, run.inventory, run.state)
+        await service_moves.move_services(api, target, run.reporter, allows_downtime=bool(run.downtime))
         default: Object = await api.get(SERVICE_CIDRS, DEFAULT_SERVICE_CIDR)
         changed_at = default["metadata"]["creationTimestamp"]
 

@@ -18,6 +18,7 @@ from control_plane.api.resources import SERVICES
 from control_plane.client import rest
 from kubeforge import api_session, errors, progress
 from kubeforge.config import families
+from kubeforge.operations.migration import workloads
 from kubeforge.operations.service_ips import aliases, detour
 from kubeforge.operations.service_ips.aliases import cluster_ips, is_alias
 from kubeforge.operations.service_ips.targets import Target
@@ -26,6 +27,10 @@ DRY_RUN = {"dryRun": "All"}
 STALL_SECONDS = 60.0
 _MOST_WRITES = 10
 """For one Service. A detour needs three, unless others write too."""
+
+
+class _Stuck(errors.VerifyError):
+    """A Service or its alias cannot be written."""
 
 
 def external_ips(service: Object) -> list[str]:
@@ -38,9 +43,17 @@ def is_namespace_terminating(error: api_errors.StatusError) -> bool:
 
 
 async def move_services(
-    api: rest.Client, target: Target, reporter: progress.Reporter, *, keeps_old_ips: bool = True
+    api: rest.Client,
+    target: Target,
+    reporter: progress.Reporter,
+    *,
+    keeps_old_ips: bool = True,
+    allows_downtime: bool = False,
 ) -> None:
     """Move all Services that are not where they belong, including those that are created meanwhile.
+
+    A namespace's users can keep an alias from working. If the run `allows_downtime`, their Service then moves
+    without one, unless it is that of the API or of DNS.
 
     Raises: errors.VerifyError.
     """
@@ -60,9 +73,25 @@ async def move_services(
                     )
             return
         mover = _Mover(api, target, reporter.note, services, keeps_old_ips=keeps_old_ips)
+        essential = set(target.fixed) | {
+            meta.key_of(service)
+            for service in services
+            if _addresses_of([service]) & target.successors.keys()
+        }
         for number, key in enumerate(outdated, 1):
             reporter.step("", f"moving Service {key} ({number} of {len(outdated)})")
-            if not await mover.move(key):
+            try:
+                is_moved = await mover.move(key)
+            except _Stuck as error:
+                if not allows_downtime or not keeps_old_ips or key in essential:
+                    raise
+                current = (await api.list(SERVICES)).items
+                is_moved = await _Mover(api, target, reporter.note, current, keeps_old_ips=False).move(key)
+                reporter.note(
+                    f"warning: {error.message}; because of {workloads.DOWNTIME_FLAG}, it moved without "
+                    "keeping its old address"
+                )
+            if not is_moved:
                 skipped.add(key)
     raise errors.VerifyError(
         f"Services keep getting addresses in {target.old}, such as {outdated[0]}",
@@ -105,9 +134,10 @@ class _Mover:
         """Move a Service, or return False if it has to be skipped. Raises: errors.VerifyError."""
 
         def failure(problem: str) -> errors.VerifyError:
-            return errors.VerifyError(
+            return _Stuck(
                 f"Service {key} cannot get its new address: {problem}",
-                hint="correct that, for example in an admission policy, and run kubeforge up again",
+                hint="correct that, for example in an admission policy, and run kubeforge up again. If only "
+                f"its old address cannot be kept, {workloads.DOWNTIME_FLAG} continues without that",
             )
 
         wait, writes = api_session.wait_for(self._api, STALL_SECONDS, 0.05), 0

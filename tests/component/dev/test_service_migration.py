@@ -75,7 +75,7 @@ class Site:
         slices = self.get("endpointslices", "-l", f"kubernetes.io/service-name={name}")["items"]
         return sorted(entry["addresses"][0] for item in slices for entry in item["endpoints"] or ())
 
-    def act(self, name, when, change=CHANGE):
+    def act(self, name, when, change=CHANGE, **fields):
         step = next(step for step in KIND.steps(change, self.inventory) if step.name == name)
         run = interface.Run(
             change=change,
@@ -83,6 +83,7 @@ class Site:
             state=self.state,
             reporter=progress.SilentReporter(),
             roll_out=lambda _: None,
+            **fields,
         )
         getattr(step, when)(run)
 
@@ -308,6 +309,16 @@ def test_service_that_a_policy_would_not_let_return_is_not_touched(site: Site) -
     with pytest.raises(errors.VerifyError, match=r"default/web.*no-node-ports"):
         site.act("move", "before")
     assert site.services()["web"] == before and alias_name("web") not in site.services()
+
+
+def test_tenant_that_blocks_its_alias_stops_the_change_only_without_the_flag(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr(service_moves, "STALL_SECONDS", 3.0)
+    site.kubectl.apply(service(alias_name("web"), clusterIP="None"))
+    with pytest.raises(errors.VerifyError, match=r"default/web .*already exists") as stop:
+        site.act("move", "before")
+    assert workloads.DOWNTIME_FLAG in stop.value.hint
+    site.act("move", "before", downtime=workloads.Downtime(print))
+    assert site.services()["web"]["spec"]["clusterIP"].startswith("172.20.")
 
 
 def test_pod_without_a_controller_that_came_later_is_kept(site: Site) -> None:

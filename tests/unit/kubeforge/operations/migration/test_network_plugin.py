@@ -208,7 +208,8 @@ def test_pdb_of_pods_that_cannot_move_blocks_the_change(
         budgets=[{"metadata": metadata, "spec": {"selector": {}}, "status": {"disruptionsAllowed": allowed}}],
         volumes=[{"spec": volume}],
     )
-    problems = checks.problems(
-        "kubeforge", load_inventory(tmp_path, network={"plugin": "flannel"}), cluster, []
-    )
-    assert ("PodDisruptionBudget shop/web" in "".join(problems)) == is_blocked
+    inventory = load_inventory(tmp_path, network={"plugin": "flannel"})
+    problems = "".join(checks.problems("kubeforge", inventory, cluster, []))
+    assert ("PodDisruptionBudget shop/web" in problems) == ("--allow-downtime" in problems) == is_blocked
+    inventory = msgspec.structs.replace(inventory, allows_downtime=True)
+    assert "PodDisruptionBudget" not in "".join(checks.problems("kubeforge", inventory, cluster, []))
