@@ -237,6 +237,7 @@ kube_proxy_extra_flags: "{{ kubeforge_flags['kube-proxy'] | default({}) }}"
 renewal_files: "{{ kubeforge_own_files }}"
 renewal_before: "{{ kubeforge_renew_before }}"
 renewal_lifetime: "{{ kubeforge_leaf_lifetime | default(0) }}"
+renewal_revoked_until: "{{ kubeforge_revoked_until | default(0) }}"
 renewal_kubelet_certificates: "{{ kubeforge_kubelet_certificates | default('/var/lib/kubelet/pki') }}"
 # The cluster CA's key is not listed, because the controller manager's role already installs it.
 renewal_keys: >-

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import datetime
+import functools
 import logging
 import os
 import socket
@@ -91,14 +92,15 @@ async def _wait_for_api_server(client: Client) -> None:
 
 async def _renew_and_restart(tree: Path, renew_before: datetime.timedelta) -> None:
     now = datetime.datetime.now(datetime.UTC)
-    # This is not a flag, because the unit also has to work with an earlier release after a rollback.
+    # These are not flags, because the unit also has to work with an earlier release after a rollback.
     seconds = os.environ.get("CERTIFICATE_LIFETIME_SECONDS")
     lifetime = datetime.timedelta(seconds=float(seconds)) if seconds else None
+    revoked_until = int(os.environ.get("CERTIFICATES_REVOKED_UNTIL") or 0)
     try:
-        if path := renew.rescue_kubelet_certificate(tree, now, lifetime):
+        if path := renew.rescue_kubelet_certificate(tree, now, lifetime, revoked_until):
             log.info("renewed %s, which was not valid", path)
         for path in await renew.renew_expiring_certificates(
-            tree, now, renew_before, lambda subject, key: _request_certificate(tree, subject, key), lifetime
+            tree, now, renew_before, functools.partial(_request_certificate, tree), lifetime, revoked_until
         ):
             log.info("renewed %s", path)
     finally:

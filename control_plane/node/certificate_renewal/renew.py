@@ -2,6 +2,9 @@
 
 This machine's clock may be wrong. So a certificate that is signed here is valid whenever the one that it
 replaces was: renewing at the wrong time then breaks nothing once the clock is right again.
+
+If the machine's name was used before, the API rejects its node's certificates that are dated until
+``revoked_until``, in POSIX seconds. None of those is signed under a clock that is earlier.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from control_plane.api import node_credentials
 from control_plane.lib.files import atomic_write
 from control_plane.lib.tls import certificate_files, certificates
 from control_plane.node.kubelet.certificates import tls_bootstrap
@@ -34,6 +38,7 @@ async def renew_expiring_certificates(
     renew_before: datetime.timedelta,
     request_certificate: RequestCertificate,
     lifetime: datetime.timedelta | None = None,
+    revoked_until: int = 0,
 ) -> list[str]:
     """Renews the certificates that are due and returns their paths. By default they keep their lifetime.
 
@@ -52,6 +57,11 @@ async def renew_expiring_certificates(
             continue
         if issuer and not stored.needs_renewal(now, min(renew_before, issuer.not_valid_after_utc - now)):
             continue  # It lasts as long as its CA.
+        if _would_be_revoked(old, now, revoked_until):
+            problems.append(
+                f"this machine's clock says {now:%Y-%m-%d %H:%M}, before it joined; set the clock"
+            )
+            continue
         if signer := next((ca for ca in cas if ca.certificate == issuer), None):
             pair = _reissue(old, signer, now, lifetime)
             new_pair = certificates.Pair(pair.certificate + stored.chain, pair.key)
@@ -72,7 +82,7 @@ async def renew_expiring_certificates(
 
 
 def rescue_kubelet_certificate(
-    tree: Path, now: datetime.datetime, lifetime: datetime.timedelta | None = None
+    tree: Path, now: datetime.datetime, lifetime: datetime.timedelta | None = None, revoked_until: int = 0
 ) -> str:
     """Signs a client certificate for a kubelet that cannot request one, because its own is not valid.
 
@@ -85,10 +95,17 @@ def rescue_kubelet_certificate(
     if str(path) != store.current_path or store.validity() is None or store.is_usable(now):
         return ""
     old = x509.load_pem_x509_certificate(path.read_bytes())
-    if not (signer := next((ca for ca in cas if certificates.is_issued_by(old, ca.certificate)), None)):
+    signer = next((ca for ca in cas if certificates.is_issued_by(old, ca.certificate)), None)
+    if signer is None or _would_be_revoked(old, now, revoked_until):
         return ""
     pair = _reissue(old, signer, now, lifetime)
     return store.save(pair.certificate.decode(), pair.key.decode())
+
+
+def _would_be_revoked(old: x509.Certificate, now: datetime.datetime, revoked_until: int) -> bool:
+    subject = certificates.subject_of(old)
+    is_of_node = bool(node_credentials.node_of(subject.common_name, [subject.organization]))
+    return is_of_node and int(now.timestamp()) <= revoked_until
 
 
 def _reissue(

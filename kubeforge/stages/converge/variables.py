@@ -42,7 +42,7 @@ from kubeforge.stages.converge import backups, clouds, firewall, http_proxy, pod
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.software import packages
 from kubeforge.stages.software import stage as software
-from kubeforge.state import identity
+from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
 
 NODE_ROLE_LABEL_PREFIX = "node-role.kubernetes.io/"
@@ -353,6 +353,8 @@ def host_variables(
     }
     if machine.leaving_features:
         result["kubeforge_leaving_features"] = list(machine.leaving_features)
+    if revocation := revocations.read(state).get(machine.name):
+        result["kubeforge_revoked_until"] = revocation.time
     if machine.is_admin_host:
         result["ansible_pipelining"] = True  # The inventory must not turn it off; see `render_ansible_cfg`.
     else:

@@ -15,6 +15,10 @@ argument_specs:
         description: The lifetime in seconds of a certificate that is signed on the machine. With 0, it keeps its lifetime.
         type: int
         default: 0
+      renewal_revoked_until:
+        description: The time in POSIX seconds until which certificates with this node's name are revoked, or 0.
+        type: int
+        default: 0
       renewal_kubelet_certificates:
         description: The kubelet's certificate directory, in which a control-plane machine replaces an expired certificate.
         type: str

@@ -11,12 +11,15 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from control_plane.api import node_credentials
 from control_plane.lib.tls import certificate_files, certificates
 from control_plane.node.certificate_renewal import renew, service_restarts
 from control_plane.node.kubelet.certificates import tls_bootstrap
 from kubeforge.inventory import load, model
+from kubeforge.stages.converge import variables
 from kubeforge.stages.pki import stage
 from kubeforge.state import local as states
+from kubeforge.state import revocations
 from kubeforge.state.remote import renewals
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -213,3 +216,31 @@ def test_control_plane_machine_signs_for_a_kubelet_that_cannot_ask(
     assert bool(renew.rescue_kubelet_certificate(tree, now, 365 * DAY)) == is_signed
     assert store.is_usable(now) == (machine == "cp1")
     assert certificates.subject_of(x509.load_pem_x509_certificate(current.read_bytes())) == subject
+
+
+async def test_clock_in_the_past_does_not_backdate_a_rejoined_node_into_its_revocation(
+    state, inventory, tmp_path
+) -> None:
+    tree, rejoined = state.machines_dir / "cp1", NOW + 100 * DAY
+    revocation = node_credentials.Revocation(int(rejoined.timestamp()), False)
+    revocations.add(state, {"cp1": revocation})
+    stage.run(inventory, state, rejoined, joining=frozenset())
+    config = tree / "kubelet.conf"
+    config.write_text(config.read_text().replace("/var/lib/kubelet/pki", str(tmp_path / "kubelet")))
+    subject = certificates.Subject(common_name="system:node:cp1", organization="system:nodes")
+    ca = next(renew._load_local_cas(tree))
+    pair = certificates.issue_key_pair(subject, ca, "ecdsa-p256", 365 * DAY, rejoined + DAY)
+    store = tls_bootstrap.client_cert_store(str(tmp_path / "kubelet"))
+    current = Path(store.save(pair.certificate.decode(), pair.key.decode()))
+    machine = next(machine for machine in inventory.machines if machine.name == "cp1")
+    revoked_until = variables.host_variables(inventory, machine, state, {})["kubeforge_revoked_until"]
+
+    renew.rescue_kubelet_certificate(tree, NOW + DAY, 365 * DAY, revoked_until)
+    with pytest.raises(ValueError, match="set the clock"):
+        await renew.renew_expiring_certificates(
+            tree, NOW + DAY, BEFORE, unexpected_signer, 365 * DAY, revoked_until
+        )
+
+    found = {stored.path: stored.certificate for stored in certificate_files.find_certificates(tree)}
+    for certificate in (x509.load_pem_x509_certificate(current.read_bytes()), found["kube-proxy.conf"]):
+        assert not revocations.was_revoked(certificate, revocation)
