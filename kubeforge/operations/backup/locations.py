@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import datetime
 import shlex
@@ -39,9 +40,16 @@ def local_directory(inventory: model.Inventory) -> Path | None:
 def missing_backups(
     cluster: str, local_names: Collection[str], by_machine: Mapping[str, Collection[str]], keep: int
 ) -> dict[str, str]:
-    """Return those of the newest `keep` backups that are not `local_names`, each with its machine."""
+    """Return those of the newest `keep` backups that are not `local_names`, each with its machine.
+
+    Backups that are dated in the future are counted separately, because they would always be the newest.
+    """
     machines = {name: machine for machine, names in by_machine.items() for name in names}
-    newest_backups = retention.backups_of(cluster, {*local_names, *machines})[-keep:]
+    backups = retention.backups_of(cluster, {*local_names, *machines})
+    past_count = bisect.bisect(
+        backups, retention.backup_file_name(cluster, datetime.datetime.now(datetime.UTC))
+    )
+    newest_backups = backups[:past_count][-keep:] + backups[past_count:][-keep:]
     return {name: machines[name] for name in newest_backups if name not in local_names}
 
 

@@ -294,6 +294,12 @@ def test_only_new_backups_within_retention_are_fetched() -> None:
     assert locations.missing_backups("one", names, on_machines, 3) == {}
 
 
+def test_backups_that_are_dated_in_the_future_do_not_keep_new_ones_from_being_fetched() -> None:
+    future, new = ["one-29990101-030000.tar", "one-29990102-030000.tar"], "one-20260101-030000.tar"
+    assert locations.missing_backups("one", future, {"cp1": [*future, new]}, 2) == {new: "cp1"}
+    assert locations.missing_backups("one", [new], {"cp1": [future[0], new]}, 1) == {future[0]: "cp1"}
+
+
 @pytest.mark.parametrize("origin", ["new", "old"])
 def test_restore_names_the_local_volumes_whose_node_or_data_is_missing(origin: str) -> None:
     def volume(name: str, key: str, value: str) -> restored_objects.Entry:
