@@ -6,12 +6,15 @@ Source: kubernetes/pkg/quota/v1/evaluator/core/resource_claims.go.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 from control_plane.api import resource_claims
 from control_plane.api.meta import Object, annotations_of, controller_of, name_of, namespace_of, uid_of
-from control_plane.apiserver.storage.interface import Store
+from control_plane.apiserver.storage.interface import Entry, Store
 
+#: The names of claims by the UID of their controller.
+ClaimsByOwner = dict[str, list[str]]
 SUFFIX: Final = ".deviceclass.resource.k8s.io/devices"
 #: The maximum number of devices in a claim, which is charged for allocation mode All.
 _MAX_DEVICES_PER_CLAIM: Final = 32
@@ -51,7 +54,7 @@ def _extended_resource_names(device_class: str, store: Store) -> set[str]:
     return {resource_claims.CLASS_PREFIX + device_class, *([extended_resource] if extended_resource else [])}
 
 
-def owning_pod(claim: Object, store: Store) -> Object | None:
+def owning_pod(claim: Object, store: Store, claims_by_owner: ClaimsByOwner | None = None) -> Object | None:
     """Returns the pod for whose extended resources the scheduler created the claim.
 
     Users can create such claims too. Until the pod's status names one, only its sole claim counts.
@@ -65,13 +68,17 @@ def owning_pod(claim: Object, store: Store) -> Object | None:
         return None
     if claim_name := resource_claims.extended_claim_name(pod):
         return pod if claim_name == name_of(claim) else None
-    return None if _has_other_extended_claim(pod, name_of(claim), store) else pod
+    if claims_by_owner is None:
+        claims_by_owner = extended_claims(store.scan("resourceclaims", namespace_of(pod)), uid_of(pod))
+    names = claims_by_owner.get(uid_of(pod), ())
+    return pod if all(name == name_of(claim) for name in names) else None
 
 
-def _has_other_extended_claim(pod: Object, claim_name: str, store: Store) -> bool:
-    # Searching the JSON avoids decoding each claim once for every other. A false match only counts too much.
-    uid, annotation = uid_of(pod).encode(), resource_claims.EXTENDED_ANNOTATION.encode()
-    return any(
-        entry.name != claim_name and uid in entry.data and annotation in entry.data
-        for entry in store.scan("resourceclaims", namespace_of(pod))
-    )
+def extended_claims(entries: Iterable[Entry], owner_uid: str = "") -> ClaimsByOwner:
+    """Indexes the claims for extended resources. With ``owner_uid``, those of other owners may be missing."""
+    uid, annotation = owner_uid.encode(), resource_claims.EXTENDED_ANNOTATION.encode()
+    claims_by_owner: ClaimsByOwner = {}
+    for entry in entries:
+        if uid in entry.data and annotation in entry.data and (owner := controller_of(entry.decode())):
+            claims_by_owner.setdefault(owner["uid"], []).append(entry.name)
+    return claims_by_owner

@@ -21,7 +21,7 @@ from datetime import datetime
 
 from control_plane.api import errors, quantity
 from control_plane.api.meta import Object
-from control_plane.apiserver.admission.quota import scopes, usage
+from control_plane.apiserver.admission.quota import device_claims, scopes, usage
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, NotFound, Store
 from control_plane.lib.clock import Clock
 
@@ -67,10 +67,12 @@ def calculate_usage(
         if not has_scopes and relevant_names <= {count_key}:
             quota_usage[count_key] = str(len(entries))
             continue
+        claims_by_owner = device_claims.extended_claims(entries) if resource == "resourceclaims" else None
         for entry in entries:
             obj = entry.decode()
             if scopes.matches_scopes(quota, group, resource, obj):
-                for name, amount in usage.object_usage(group, resource, obj, now, store).items():
+                object_usage = usage.object_usage(group, resource, obj, now, store, claims_by_owner)
+                for name, amount in object_usage.items():
                     if name in relevant_names:
                         quota_usage[name] = quantity.add(quota_usage[name], amount)
     return quota_usage

@@ -31,16 +31,22 @@ def object_count_quota_name(group: str, resource: str) -> str:
 
 
 def object_usage(
-    group: str, resource: str, obj: Object, now: datetime | None = None, store: Store | None = None
+    group: str,
+    resource: str,
+    obj: Object,
+    now: datetime | None = None,
+    store: Store | None = None,
+    claims_by_owner: device_claims.ClaimsByOwner | None = None,
 ) -> Usage:
     """Returns an object's usage under every name that a quota can limit.
 
     ``now`` is passed to ``is_pod_finished``, and ``store`` resolves the extended resource names of devices.
+    A caller that counts all ResourceClaims passes ``claims_by_owner``, or each would search the others.
     """
     result: Usage = {object_count_quota_name(group, resource): "1"}
     if group:
         if (group, resource) == ("resource.k8s.io", "resourceclaims"):
-            result.update(_resource_claim_usage(obj, now, store))
+            result.update(_resource_claim_usage(obj, now, store, claims_by_owner))
         return result
     if resource in _LEGACY_COUNTS:
         result[resource] = "1"
@@ -54,10 +60,15 @@ def object_usage(
     return result
 
 
-def _resource_claim_usage(claim: Object, now: datetime | None, store: Store | None) -> Usage:
+def _resource_claim_usage(
+    claim: Object,
+    now: datetime | None,
+    store: Store | None,
+    claims_by_owner: device_claims.ClaimsByOwner | None,
+) -> Usage:
     """Returns a claim's usage, less the extended resources that are already charged to its pod."""
     claim_usage = device_claims.resource_claim_usage(claim, store)
-    pod = device_claims.owning_pod(claim, store) if store is not None else None
+    pod = device_claims.owning_pod(claim, store, claims_by_owner) if store is not None else None
     if pod is None or is_pod_finished(pod, now):
         return claim_usage
     remaining_usage = subtract(claim_usage, _pod_usage(pod))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
@@ -369,6 +370,27 @@ async def test_claim_owned_by_pod_cannot_evade_extended_resource_quota(
         await server.send("CREATE", "resourceclaims", claim, group="resource.k8s.io")
         server.store.put("resourceclaims", claim)
     assert server.store.get_object("resourcequotas", "shop", "q")["status"]["used"] == {name: used}
+
+
+async def test_recount_does_not_search_all_claims_for_each_claim(server: Server, monkeypatch: Any) -> None:
+    for name in (f"p{index}" for index in range(20)):
+        owner = pod(name)
+        owner["metadata"]["uid"] = name
+        server.store.put("pods", owner)
+        meta = {
+            "name": name,
+            "namespace": "shop",
+            "ownerReferences": [{"kind": "Pod", "name": name, "uid": name, "controller": True}],
+            "annotations": {"resource.kubernetes.io/extended-resource-claim": "true"},
+        }
+        requests = [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}}]
+        server.store.put("resourceclaims", {"metadata": meta, "spec": {"devices": {"requests": requests}}})
+    scan = mock.Mock(wraps=server.store.scan)
+    monkeypatch.setattr(server.store, "scan", scan)
+    devices = "gpu.deviceclass.resource.k8s.io/devices"
+    used = status.calculate_usage(quota({devices: "99"}), cast(Store, server.store), "shop")
+    assert used == {devices: "20"}
+    assert scan.call_args_list.count(mock.call("resourceclaims", "shop")) <= 2
 
 
 async def test_limited_resources_require_covering_quota(server: Server) -> None:
