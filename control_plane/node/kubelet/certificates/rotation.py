@@ -11,11 +11,13 @@ import logging
 import math
 import os
 import random
+from collections import Counter
 from collections.abc import Callable
 
 from control_plane.api import v1
 from control_plane.client import config as client_config
 from control_plane.client import rest
+from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.certificates import keys, requests, store
@@ -32,6 +34,7 @@ log = logging.getLogger(__name__)
 #: How often the serving certificate is compared with the node's addresses, in seconds.
 _ADDRESS_CHECK_SECONDS = 10.0
 _CLOCK_CHECK_SECONDS = 60.0
+_MAX_PAUSE_SECONDS = 24 * 3600.0
 
 Identity = tuple[tuple[str, ...], tuple[str, ...]]
 """DNS names and IP addresses."""
@@ -82,6 +85,8 @@ class Rotation:
         self._request_serving_cert = request_serving
         self._get_serving_identity = identity
         self._on_serving_cert = on_serving
+        #: How many certificates in a row were due as soon as they were issued, by path.
+        self._misdated_counts: Counter[str] = Counter()
 
     async def run(self) -> None:
         client = client_cert_store(self._cert_dir) if self._client_uses_cert_store() else None
@@ -103,9 +108,9 @@ class Rotation:
         return self._client.config.certificate_file == client_cert_store(self._cert_dir).current_path
 
     async def _rotate_client_certificate(self) -> None:
-        certificates = client_cert_store(self._cert_dir)
+        certificates, pause = client_cert_store(self._cert_dir), 0.0
         while True:
-            await self._sleep_until_rotation_due(certificates)
+            await self._sleep_until_rotation_due(certificates, pause=pause)
             due = certificates.validity()
 
             async def attempt(due: object = due) -> None:
@@ -125,7 +130,7 @@ class Rotation:
                 attempt, self._clock, "client certificate rotation", metrics.CLIENT_RENEW_ERRORS
             )
             await self._client.reload(client_config.load_kubeconfig(self._kubeconfig_path))
-            await self._pause_if_clocks_differ(certificates)
+            pause = self._pause_after_rotation(certificates)
 
     async def _rotate_serving_certificate(self) -> None:
         certificates = serving_cert_store(self._cert_dir)
@@ -151,15 +156,23 @@ class Rotation:
             )
             self._on_serving_cert(certificates.current_path)
             log.info("serving certificate saved in %s", certificates.current_path)
-            await self._pause_if_clocks_differ(certificates)
-            await self._sleep_until_rotation_due(certificates, requested_identity)
+            pause = self._pause_after_rotation(certificates)
+            await self._sleep_until_rotation_due(certificates, requested_identity, pause)
 
-    async def _pause_if_clocks_differ(self, certificates: store.CertificateStore) -> None:
-        """Keeps a node with a wrong clock, to which every certificate looks due, from flooding the API."""
-        period, now = certificates.validity(), self._clock.now()
-        if period and not period.not_before <= now < period.time_at_lifetime_fraction(0.7):
-            log.warning("%s is new but already due; check this machine's clock", certificates.current_path)
-            await self._clock.sleep(_CLOCK_CHECK_SECONDS)
+    def _pause_after_rotation(self, certificates: store.CertificateStore) -> float:
+        """Returns how long to keep a new certificate even if it looks due, as all do under a wrong clock.
+
+        The pause doubles, so that a node whose clock is behind ends up with one that has become valid.
+        """
+        period, path = certificates.validity(), certificates.current_path
+        if period is None or period.not_before <= self._clock.now() < period.time_at_lifetime_fraction(0.7):
+            del self._misdated_counts[path]
+            return 0.0
+        log.warning("%s is new but already due; check this machine's clock", path)
+        lifetime = (period.not_after - period.not_before).total_seconds()
+        longest = min(_MAX_PAUSE_SECONDS, lifetime / 10)
+        self._misdated_counts[path] += 1
+        return exponential_delay(_CLOCK_CHECK_SECONDS, longest, self._misdated_counts[path] - 1)
 
     async def _wait_for_node_identity(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
         identity = self._get_serving_identity()
@@ -169,16 +182,22 @@ class Rotation:
         return identity
 
     async def _sleep_until_rotation_due(
-        self, certificates: store.CertificateStore, identity: Identity | None = None
+        self, certificates: store.CertificateStore, identity: Identity | None = None, pause: float = 0.0
     ) -> None:
-        """Sleeps until 70% to 90% of the lifetime has passed, or the node's addresses exceed ``identity``."""
+        """Sleeps until 70% to 90% of the lifetime has passed, or the node's addresses exceed ``identity``.
+
+        Only a change of the addresses ends it in less than ``pause`` seconds.
+        """
         period = certificates.validity()
         if period is None:
             return
         rotation_deadline = period.time_at_lifetime_fraction(random.uniform(0.7, 0.9))
+        paused_until = self._clock.monotonic() + pause
         while True:
-            remaining_seconds = (rotation_deadline - self._clock.now()).total_seconds()
-            if remaining_seconds <= 0 or self._clock.now() < period.not_before:
+            now = self._clock.now()
+            seconds_until_due = (rotation_deadline - now).total_seconds() if now >= period.not_before else 0.0
+            remaining_seconds = max(seconds_until_due, paused_until - self._clock.monotonic())
+            if remaining_seconds <= 0:
                 return
             current_identity = identity and self._get_serving_identity()
             if (

@@ -110,27 +110,36 @@ async def test_pending_csr_survives_api_server_outage(monkeypatch: pytest.Monkey
     assert await requests.obtain(Restarting(), requests.SERVING_SIGNER, "request") == "signed"
 
 
-@pytest.mark.parametrize("start_days", [100, -400], ids=["node-is-behind", "node-is-ahead"])
-async def test_node_with_a_wrong_clock_requests_one_certificate_a_minute(tmp_path, monkeypatch, start_days):
-    clock, requested = FakeClock(), []
+@pytest.mark.parametrize(
+    ("error_minutes", "request_counts"),
+    [(-15, [4, 5, 5]), (-200_000, [4, 5, 6]), (600_000, [4, 5, 6])],
+    ids=["node-is-a-little-behind", "node-is-far-behind", "node-is-far-ahead"],
+)
+async def test_node_with_a_wrong_clock_requests_certificates_less_and_less_often(
+    tmp_path, monkeypatch, error_minutes, request_counts
+):
+    clock, issued = FakeClock(), []
 
-    async def signing_request(*subject):
-        requested.append(subject)
-        assert len(requested) < 100
-        return SimpleNamespace(document="request", key="key")
+    async def obtain(*_):
+        start = clock.now() - timedelta(minutes=error_minutes + 5)
+        issued.append(der_parser.Validity(start, start + timedelta(days=365)))
+        assert len(issued) < 100
+        return "certificate"
 
-    start = clock.now() + timedelta(days=start_days)
-    monkeypatch.setattr(keys, "generate_key_and_csr", signing_request)
-    monkeypatch.setattr(requests, "obtain", AsyncMock(return_value="certificate"))
-    year = der_parser.Validity(start, start + timedelta(days=365))
-    monkeypatch.setattr(store.CertificateStore, "validity", lambda _: year)
+    request = SimpleNamespace(document="request", key="key")
+    monkeypatch.setattr(keys, "generate_key_and_csr", AsyncMock(return_value=request))
+    monkeypatch.setattr(requests, "obtain", obtain)
+    monkeypatch.setattr(store.CertificateStore, "validity", lambda _: issued[-1] if issued else None)
     manager = rotation_for(tmp_path, clock, identity=lambda: (("n",), ("10.0.0.5",)))
     task = asyncio.create_task(manager._rotate_serving_certificate())
     await clock.settle()
-    for _ in range(3):
-        await clock.advance(60)
+    counts = []
+    for minutes in (10, 10, 30):
+        for _ in range(6 * minutes):
+            await clock.advance(10)
+        counts.append(len(issued))
     task.cancel()
-    assert len(requested) == 4
+    assert counts == request_counts
 
 
 def test_token_that_was_issued_in_the_future_is_refreshed():
