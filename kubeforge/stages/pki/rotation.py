@@ -180,7 +180,15 @@ class CaRotation:
         )
 
     def new_certificate(self) -> x509.Certificate:
-        return x509.load_pem_x509_certificate(self._next_ca_path.read_bytes())
+        """Return the next CA's certificate, which `up` may have signed again since the rotation began."""
+        created = x509.load_pem_x509_certificate(self._next_ca_path.read_bytes())
+        signing = self._signing_ca().certificate
+        is_same_ca = (signing.public_key(), signing.subject) == (created.public_key(), created.subject)
+        is_extended = (
+            signing.not_valid_before_utc <= created.not_valid_before_utc
+            and signing.not_valid_after_utc >= created.not_valid_after_utc
+        )
+        return signing if is_same_ca and is_extended else created
 
     def old_certificates(self) -> tuple[x509.Certificate, ...]:
         return tuple(

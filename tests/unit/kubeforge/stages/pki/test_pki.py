@@ -330,3 +330,17 @@ def test_api_server_loads_generated_encryption_config(tmp_path: Path, provider: 
     path = tmp_path / "encryption.yaml"
     path.write_text(encryption.render((encryption.generate_key(), encryption.generate_key("key2")), provider))
     assert len(configuration.load(str(path)).resources[0].providers) == 3
+
+
+def test_rotation_continues_after_its_new_ca_was_signed_again(inventory, state) -> None:
+    stage.run(inventory, state, NOW)
+    early_ca = certificates.create_ca("kubernetes", "ecdsa-p256", 3650 * DAY, NOW + 400 * DAY)
+    ca_rotation = rotation.CaRotation(state, "ca", lambda: early_ca)
+    ca_rotation.begin_rotation()
+    ca_rotation.activate_new_key()
+    stage.run(inventory, state, NOW)
+    ca_rotation.begin_rotation()
+    assert ca_rotation.is_new_key_active() and len(ca_rotation.old_certificates()) == 1
+    ca_rotation.remove_old_key()
+    (trusted,) = x509.load_pem_x509_certificates((state.pki_dir / "ca.crt").read_bytes())
+    assert certificates.is_valid_at(trusted, NOW)
