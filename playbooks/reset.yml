@@ -98,6 +98,7 @@
           - /etc/systemd/logind.conf.d/zz-kubelet.conf
           - /etc/tmpfiles.d/kubeforge-network.conf
           - /etc/apt/apt.conf.d/52kubeforge
+          - /etc/apt/apt.conf.d/52kubeforge-python
           - /etc/apt/apt.conf.d/99proxy-kubeforge
           - /etc/systemd/system/containerd.service.d/kubeforge-proxy.conf
           - /etc/kubeforge

@@ -1,5 +1,8 @@
 """`down` and `remove` delete a service's files only if the machine's records show that we set it up."""
 
+import re
+from pathlib import Path
+
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import reset
 
@@ -70,3 +73,10 @@ def test_down_keeps_data_of_preexisting_containerd(tmp_path, record, running):
     )
     owners = reset.read_service_ownership(["containerd"], [], [], str(tmp_path))
     assert (owners.foreign, owners.shared, owners.running) == (set(), {"containerd"}, running)
+
+
+def test_reset_deletes_each_apt_setting_that_a_role_writes() -> None:
+    root = Path(__file__).parents[3]
+    tasks = "".join(path.read_text() for path in root.glob("roles/*/tasks/*.yml"))
+    written = set(re.findall(r"/etc/apt/apt\.conf\.d/[\w-]+", tasks))
+    assert written and written <= set((root / "playbooks/reset.yml").read_text().split())
