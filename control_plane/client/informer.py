@@ -197,6 +197,8 @@ class Informer(Generic[ObjectT]):
         self._may_be_stale = False
         self._is_served = True
         self._resource_version = ""
+        #: The last version of the watch that has expired, while the cache waits for a new list.
+        self._expired_version = ""
         self._progress_callbacks: list[Callable[[ObjectKey | None], None]] = []
         #: The number of lists that have started, and which of them was the last to finish.
         self.started_lists = self.finished_list = 0
@@ -291,6 +293,7 @@ class Informer(Generic[ObjectT]):
                 self._may_be_stale = True
                 if is_gone(error):
                     log.info("%s: watch is too old, listing again: %s", self.resource.resource, error)
+                    self._expired_version = self._resource_version or self._expired_version
                     self._resource_version = ""
                     if not has_relisted:
                         has_relisted = True
@@ -333,7 +336,10 @@ class Informer(Generic[ObjectT]):
             if not continue_token:
                 break
         for key in set(self.lister.keys()) - seen:
-            self._remove_and_notify(key)
+            version = resource_version_of(self.lister.get_by_key(key) or {})
+            is_later_write = version != outdated.get(key) and _is_newer(version, page.resource_version)
+            if not is_later_write:
+                self._remove_and_notify(key)
         self._resource_version = page.resource_version
         self._is_served = True
         self._synced_event.set()
@@ -360,9 +366,9 @@ class Informer(Generic[ObjectT]):
         """Caches the result of our own write before the watch delivers it.
 
         A version that the watch has already passed is ignored, because the object may have been deleted
-        since, and so is any version during a relist. This only saves time: ``own_writes`` is the guarantee.
+        since. A write during a relist is kept unless the list is newer.
         """
-        if _is_newer(resource_version_of(obj), self._resource_version):
+        if _is_newer(resource_version_of(obj), self._resource_version or self._expired_version):
             self._store_and_notify(self._transform({**obj, "metadata": dict(obj["metadata"])}))
             self._report_progress(key_of(obj))
 

@@ -211,8 +211,11 @@ async def test_job_runs_once_if_its_pod_ends_during_a_relist(scene: Scene) -> No
     ],
 )
 async def test_workload_sync_waits_for_the_pods_that_it_created(
-    scene: Scene, kind: str, resource: GroupVersionResource
+    scene: Scene, kind: str, resource: GroupVersionResource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Otherwise the cache would have the new pod at once, and there would be nothing to wait for.
+    monkeypatch.setattr("control_plane.client.informer.Informer.cache_own_write", lambda *_: None)
+
     def skips() -> float:
         name = f"{kind.lower()}_controller_stale_sync_skips_total"
         return REGISTRY.get_sample_value(name, {"group": "", "resource": "pods"}) or 0

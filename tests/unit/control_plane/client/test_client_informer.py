@@ -223,3 +223,24 @@ async def test_relist_after_a_restore_replaces_objects_with_newer_versions(runni
     await running.informer._relist()
     assert running.informer.lister.get("a", "ns")["metadata"]["labels"] == {}
     assert running.take_notifications() == ["~a"]
+
+
+async def test_own_writes_during_a_relist_outlast_the_older_list(running: RunningInformer) -> None:
+    list_now, may_reply = running.server.list, asyncio.Event()
+
+    async def list_slowly(*arguments, **options):
+        page = await list_now(*arguments, **options)
+        await may_reply.wait()
+        return page
+
+    running.server.list = list_slowly
+    running.server.send_event(errors.StatusError(410, "Expired", "too old resource version"))
+    await running.clock.settle()
+    running.take_notifications()
+    running.informer.cache_own_write(pod("a", "60", state="new"))
+    running.informer.cache_own_write(pod("w", "61"))
+    assert running.take_notifications() == ["~a", "+w"]
+    may_reply.set()
+    await running.clock.settle()
+    assert running.informer.resource_version
+    assert running.take_notifications() == []
