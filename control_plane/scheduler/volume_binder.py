@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from control_plane.api import pvc_matching
-from control_plane.api.meta import Object, annotations_of, key_of, name_of, with_metadata
+from control_plane.api.meta import Object, annotations_of, key_of, name_of, uid_of, with_metadata
 from control_plane.api.resources import (
     CSI_DRIVERS,
     CSI_NODES,
@@ -127,7 +127,7 @@ class VolumeBinder:
 
     async def _is_claim_bound(self, claim: Object, plan: Plan, node: str) -> bool:
         current_pvc = self._pvc_informer.lister.get_by_key(key_of(claim))
-        if current_pvc is None:
+        if current_pvc is None or uid_of(current_pvc) != uid_of(claim):
             raise VolumesNotBound(f'binding volumes: persistentvolumeclaim "{name_of(claim)}" not found')
         if is_pvc_bound(current_pvc):
             return self._pv_informer.lister.get(current_pvc["spec"]["volumeName"]) is not None
