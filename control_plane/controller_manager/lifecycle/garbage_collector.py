@@ -467,9 +467,11 @@ class GarbageCollector:
 
     async def _orphan_dependents(self, node: Node) -> None:
         unlisted_dependents = await self._unlisted_dependents(node)
-        async with asyncio.TaskGroup() as group:
-            for item in (*self._dependents(node.uid), *unlisted_dependents):
-                group.create_task(self._patch_owners(item, {node.uid: None}))
+        dependents = (*self._dependents(node.uid), *unlisted_dependents)
+        patches = (self._patch_owners(item, {node.uid: None}) for item in dependents)
+        for result in await asyncio.gather(*patches, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
         await self._remove_finalizer(node, ORPHAN)
 
     async def _unlisted_dependents(self, node: Node) -> list[Node]:

@@ -45,6 +45,7 @@ from control_plane.controller_manager.service import gateway_nodes, gateway_obje
 from control_plane.controller_manager.service.certificate_rbac import CertificateAccess
 from control_plane.controller_manager.service.gateway_placement import GatewayPlacement
 from control_plane.controller_manager.service.host_records import HostRecords, remove_records
+from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.gateway import gateway_api, kinds
 
 log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ log = logging.getLogger(__name__)
 ROLE = "system:gateway-api"
 _SYNC = "sync"
 _STALE_CACHE_RETRY, _ERROR_RETRY = 0.2, 5.0
-"""Retry delays in seconds, after a stale cache and after other errors."""
+"""Retry delays in seconds, after a stale cache and after other errors. The first doubles up to the second."""
 
 
 class GatewayApiController:
@@ -67,6 +68,7 @@ class GatewayApiController:
         self._clock = context.clock
         self._gateway_mode = context.options.gateway
         self._retry_after_seconds = 0.0
+        self._failed_syncs = 0
         self._controller: Controller[str] = Controller(
             "gateway-api-controller", self.reconcile, workers=1, clock=context.clock
         )
@@ -202,7 +204,11 @@ class GatewayApiController:
             with self._isolate_errors("/".join(key_of(policy.policy))):
                 status = gateway_objects.policy_status(policy, self._clock.now())
                 await self._update_status(kinds.BACKEND_TLS, policy.policy, status)
-        return self._retry_after_seconds or None
+        if not self._retry_after_seconds:
+            self._failed_syncs = 0
+            return None
+        self._failed_syncs += 1
+        return exponential_delay(self._retry_after_seconds, _ERROR_RETRY, self._failed_syncs - 1)
 
     @contextlib.contextmanager
     def _isolate_errors(self, description: str) -> Iterator[None]:
