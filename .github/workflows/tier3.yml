@@ -30,7 +30,7 @@ jobs:
           - suites: test-parity test-opensearch test-terraform
           - suites: test-chaos test-growth test-cpu-time
           - suites: test-convergence
-          - suites: test-interruptions
+          - suites: test-interruptions test-interleavings
           - suites: test-platform
           - suites: test-soak
           - suites: test-soak-platform

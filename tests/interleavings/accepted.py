@@ -1,0 +1,45 @@
+"""Violations that are not bugs, mostly because upstream has the same outcome."""
+
+from __future__ import annotations
+
+import re
+
+#: A regex for the case, one for the violation, and the reason.
+_ACCEPTED = (
+    (
+        r"^(unused-legacy-token|old-csr|old-pod-certificate-request)\|",
+        r"^only after a restart| kind is | metadata labels ",
+        "Like upstream's, these cleaners do not retry before their next pass, minutes to a day later.",
+    ),
+    (
+        r"^crd-deletion\|(.*\|restart slow|GET discovery #1\|(fail|lose-reply|delay-reply))",
+        r"outlives its owner|number of ConfigMap",
+        "The CRD came and went before the garbage collector saw its objects. Upstream's cannot look up an "
+        "owner of an unknown kind either, and keeps its dependents.",
+    ),
+    (
+        r"\|POST pods #\d+\|lose-reply",
+        r"Pod objects were|runs work twice",
+        "A pod with a generated name may exist although its creation has failed. Upstream's controllers "
+        "also drop their expectation then, and can create another pod before they see it.",
+    ),
+    (
+        r"^(kubelet-|volume-moves-between-nodes)",
+        r"^PATCH nodes/status \w+ was meant for an earlier object",
+        "This status describes the machine, so upstream's kubelet and attach/detach controller also patch "
+        "the Node by name.",
+    ),
+    (
+        r"^kubelet-node-status\|.*\|delete object",
+        r"^requests do not stop: GET nodes|^only after a restart: created Node",
+        "A running kubelet does not register a deleted Node again, as in upstream, but keeps looking for it.",
+    ),
+)
+
+
+def reason(case: str, violation: str) -> str:
+    """Returns why a violation is accepted, or an empty string."""
+    for case_pattern, violation_pattern, text in _ACCEPTED:
+        if re.search(case_pattern, case) and re.search(violation_pattern, violation):
+            return text
+    return ""
