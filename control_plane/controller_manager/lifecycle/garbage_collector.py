@@ -364,12 +364,26 @@ class GarbageCollector:
         except StatusError as error:
             # An owner that this API server does not serve may still be stored, so the lookup is retried.
             if is_not_found(error) and not is_unserved(error, resource):
-                if is_from_crd and "name" not in error.details and await self._has_crd(resource):
+                if (
+                    is_custom
+                    and "name" not in error.details
+                    and await self._may_have_moved(resource, version)
+                ):
                     raise
                 self._record_absent_owner(identity)
                 return True
             raise
         return uid_of(live_owner) != str(owner["uid"])
+
+    async def _may_have_moved(self, resource: GroupVersionResource, owner_version: str) -> bool:
+        """Whether a 404 that names no object may only mean that the path has changed since discovery."""
+        group, kind = resource.group, resource.kind
+        if _crd_name(resource) not in self._crd_names:
+            return kind not in await discovery.discover_kinds(self._client, group, resource.version)
+        # Another CRD or an aggregated API may have taken over the kind.
+        return await self._has_crd(resource) or kind in await discovery.discover_kinds(
+            self._client, group, owner_version
+        )
 
     async def _has_crd(self, resource: GroupVersionResource) -> bool:
         try:

@@ -336,6 +336,29 @@ async def test_dependent_stays_when_the_version_of_its_owner_is_no_longer_served
     assert sorted(map(name_of, await scene.all(CONFIG_MAPS))) == ["dependent", "second"]
 
 
+async def test_dependent_stays_when_a_crd_with_another_name_takes_over_the_kind(scene: Scene) -> None:
+    crd_name, resource = await create_owner_of_config_map(scene)
+    successor = crds.crd(group=resource.group)
+    successor["metadata"]["name"] = f"schedules.{resource.group}"
+    successor["spec"]["names"]["plural"] = "schedules"
+    schedules = GroupVersionResource(resource.group, "v1", "schedules", "CronTab", True)
+    async with scene.running("garbage-collector"):
+        await wait_for_garbage_collection(scene)
+        async with scene.client.held(schedules):
+            await scene.user.delete(CRDS, crd_name)
+            await until(lambda: scene.all(CONFIG_MAPS), lambda items: not items)
+            await until(lambda: discover_kinds(scene.user, resource.group, "v1"), lambda kinds: not kinds)
+            discovery_may_go_on = asyncio.Event()
+            scene.client.before("GET /apis$", discovery_may_go_on.wait)
+            await scene.user.create(CRDS, successor)
+            await until(lambda: discover_kinds(scene.user, resource.group, "v1"))
+            owner = await scene.create(schedules, crds.crontab("new", schedules.api_version))
+            await scene.create(CONFIG_MAPS, owned_by(owner, "kept"))
+            await wait_until(lambda: scene.client.sent("GET .*/(crontabs|schedules)/new"))
+            await settle(scene)
+    assert list(map(name_of, await scene.all(CONFIG_MAPS))) == ["kept"]
+
+
 async def test_garbage_collector_works_while_secrets_cannot_be_listed(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:

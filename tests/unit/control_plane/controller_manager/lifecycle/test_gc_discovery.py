@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from control_plane.api.errors import StatusError
 from control_plane.api.resources import PODS, REPLICA_SETS, GroupVersionResource
 from control_plane.client.rest import Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.lifecycle.garbage_collector import GarbageCollector
 from tests.support import builders
 from tests.unit.control_plane.controller_manager.aggregated_api import BOOKS
-from tests.unit.control_plane.controller_manager.garbage_cluster import owner_reference
+from tests.unit.control_plane.controller_manager.garbage_cluster import Cluster, owner_reference
 from tests.unit.control_plane.controller_manager.world import World
 
 VERBS = frozenset({"list", "watch", "delete"})
@@ -81,3 +84,26 @@ async def test_gc_forgets_a_resource_only_if_discovery_proves_it_gone(served, fa
         assert sorted(resource.resource for resource in tasks) == sorted(collector._graph) == watched
         for task in tasks.values():
             task.cancel()
+
+
+@pytest.mark.parametrize(("kinds", "deleted"), [((), []), ((BOOKS.kind,), [("dependent", "Background")])])
+async def test_gc_keeps_dependents_when_an_aggregated_api_has_just_been_unregistered(
+    served, monkeypatch, kinds, deleted
+):
+    cluster = Cluster()
+    read = cluster.server.get
+
+    async def get(resource, name, namespace=""):
+        if resource.resource == BOOKS.resource:
+            raise StatusError(404, "NotFound", "404 page not found")
+        return await read(resource, name, namespace)
+
+    monkeypatch.setattr(cluster.server, "get", get)
+    monkeypatch.setattr(discovery, "discover_kinds", AsyncMock(return_value=frozenset(kinds)))
+    await cluster.collector._sync_resource_informers(Mock(create_task=lambda work, name: work.close()))
+    uid = cluster.add(
+        "dependent", {"apiVersion": BOOKS.api_version, "kind": BOOKS.kind, "name": "b", "uid": "b"}
+    )
+    with contextlib.suppress(StatusError):
+        await cluster.collector.reconcile(uid)
+    assert cluster.server.deleted == deleted
