@@ -63,7 +63,8 @@ class Snapshot:
     def __iter__(self) -> Iterator[tuple[str, bytes]]:
         for key, element in self._live_key_offsets.items():
             _, entry = _key_value_bounds(self._data, element)
-            yield key.decode(), _parse_key_value(self._data[slice(*entry)])[1]
+            # The names of RBAC objects are not checked for valid UTF-8 by upstream's API server.
+            yield key.decode(errors="backslashreplace"), _parse_key_value(self._data[slice(*entry)])[1]
 
 
 @contextlib.contextmanager

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from control_plane.lib.datastore_files import archive, bolt
+from control_plane.lib.datastore_files import archive, bolt, history
 from tests.component.dev.conftest import Start
 
 _MANY = 700
@@ -55,3 +55,10 @@ def test_dev_cluster_serves_latest_values_from_etcd_snapshot(etcd: Any, start: S
     assert "omitted 1 objects that are encrypted" in running.read_log
     assert kubectl("get", "configmap", "many-0", "-o", "jsonpath={.data.a}") == "newer"
     assert "not found" in kubectl("get", "configmap", "many-1", code=1)
+
+
+def test_key_that_is_not_utf8_does_not_keep_a_snapshot_from_being_read(etcd: Any, tmp_path: Path) -> None:
+    _etcdctl(etcd, "put", os.fsdecode(b"/registry/roles/default/\xff"), "{}")
+    _etcdctl(etcd, "put", "/registry/namespaces/kube-system", _config_map("kube-system", ""))
+    _etcdctl(etcd, "snapshot", "save", str(tmp_path / "snapshot.db"))
+    assert history.read(tmp_path / "snapshot.db").created == "2026-01-01T00:00:00Z"
