@@ -21,6 +21,7 @@ log = logging.getLogger(__name__)
 _MAX_AGE: Final = 24 * 3600.0
 _MAX_JITTER: Final = 10.0
 _CLOCK_LEEWAY: Final = 60.0
+_CLOCK_RETRY: Final = 600.0
 _DEFAULT_EXPIRATION: Final = 3600
 
 
@@ -31,13 +32,17 @@ class Token(msgspec.Struct, frozen=True):
     expires: float
     lifetime: float
     expiration: str
+    #: By this node's clock.
+    requested_at: float = 0.0
 
     def needs_refresh(self, now: float, jitter: float) -> bool:
         refresh_at = self.expires - 0.2 * self.lifetime
         if self.lifetime > _MAX_AGE:
             refresh_at = min(refresh_at, self.expires - self.lifetime + _MAX_AGE)
-        # A token that was issued under a clock in the future is not valid yet.
-        return now > refresh_at - jitter or now < self.expires - self.lifetime - _CLOCK_LEEWAY
+        if now < self.expires - self.lifetime - _CLOCK_LEEWAY:
+            # It was issued under a clock in the future, or this node is behind and sees every token that way.
+            return not 0 <= now - self.requested_at < min(_CLOCK_RETRY, self.lifetime / 2)
+        return now > refresh_at - jitter
 
 
 class TokenManager:
@@ -90,7 +95,7 @@ class TokenManager:
         lifetime = float((response.get("spec") or {}).get("expirationSeconds") or expires - now)
         expiration = response["status"]["expirationTimestamp"]
         issued_token = self._token_cache[key] = Token(
-            response["status"]["token"], expires, lifetime, expiration
+            response["status"]["token"], expires, lifetime, expiration, now
         )
         return issued_token
 

@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from control_plane.api import meta
 from control_plane.client import rest
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet import tokens
@@ -145,3 +146,19 @@ async def test_node_with_a_wrong_clock_requests_certificates_less_and_less_often
 def test_token_that_was_issued_in_the_future_is_refreshed():
     token = tokens.Token("token", expires=10_000.0, lifetime=3600.0, expiration="")
     assert token.needs_refresh(1000.0, 0.0) and not token.needs_refresh(6390.0, 0.0)
+
+
+@pytest.mark.parametrize(("lag_minutes", "request_count"), [(3, 1), (600, 3)])
+async def test_node_whose_clock_is_behind_does_not_request_a_token_at_each_sync(lag_minutes, request_count):
+    clock = FakeClock()
+
+    def issue(*_, **__):
+        expiry = meta.format_time(clock.now() + timedelta(minutes=lag_minutes + 60))
+        return {"spec": {"expirationSeconds": 3600}, "status": {"token": "t", "expirationTimestamp": expiry}}
+
+    client = SimpleNamespace(create=AsyncMock(side_effect=issue))
+    manager = tokens.TokenManager(client, clock)
+    for _ in range(30):
+        await manager.token({"metadata": {"name": "p", "uid": "u"}}, {})
+        await clock.advance(60)
+    assert client.create.await_count == request_count
