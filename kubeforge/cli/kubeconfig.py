@@ -89,8 +89,8 @@ def _renew_admin_kubeconfigs(
 ) -> None:
     """Raises: errors.StateError if the admin kubeconfig would not work."""
     if pki.are_admin_kubeconfigs_due(inventory, state, now) and (state.pki_dir / "ca.key").exists():
-        # A run that holds the lock renews them itself.
-        with contextlib.suppress(states.StateLockedError), state.lock():
+        # A run that holds the lock renews them itself, and the directory may be read-only.
+        with contextlib.suppress(states.StateLockedError, OSError), state.lock():
             pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
     for stored in certificate_files.find_certificates(state.root):
         certificate = stored.certificate
