@@ -128,7 +128,7 @@ class Fleet:
             sim_node = self._nodes[name] = members.Node(node, {}, set())
             for waiting_pod in self._pods_awaiting_node.pop(name, {}).values():
                 self._on_pod_changed(waiting_pod)
-        was_lost, sim_node.object = sim_node.is_lost, node
+        was_lost, old_address, sim_node.object = sim_node.is_lost, sim_node.internal_ip, node
         if sim_node.is_lost:
             if sim_node.task is not None:
                 sim_node.task.cancel()
@@ -136,7 +136,7 @@ class Fleet:
             return
         if sim_node.task is None:
             sim_node.task = self._task_group.create_task(self._run_heartbeats(sim_node), name=f"node-{name}")
-        if was_lost:
+        if was_lost or sim_node.internal_ip != old_address:
             for sim_pod in list(sim_node.pods.values()):
                 self._advance_pod(sim_pod)
 
