@@ -184,6 +184,8 @@ class DisruptionController:
         self._pod_informer.add_handler(
             on_add=self._on_pod, on_update=self._on_pod_updated, on_delete=self._on_pod
         )
+        for informer in self._owner_informers.values():
+            informer.add_handler(on_update=self._on_owner_updated)
 
     async def run(self) -> None:
         await self._pod_informer.wait_for_sync()
@@ -193,6 +195,12 @@ class DisruptionController:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._controller.run(), name="disruption")
             group.create_task(self._stale_condition_controller.run(), name="stale-disruption-target")
+
+    def _on_owner_updated(self, old: _Scalable, new: _Scalable) -> None:
+        """The events of the added or removed pods may have arrived before the new scale."""
+        if old["spec"].get("replicas") != new["spec"].get("replicas"):
+            for pdb in self._pdb_informer.lister.list(namespace_of(new)):
+                self._controller.enqueue(key_of(pdb))
 
     def _on_pod(self, pod: v1.Pod) -> None:
         pdbs = [

@@ -21,6 +21,7 @@ from control_plane.api.meta import (
     is_deleting,
     is_equivalent,
     key_of,
+    labels_of,
     name_of,
     namespace_of,
     uid_of,
@@ -30,7 +31,7 @@ from control_plane.api.resources import DEPLOYMENTS, PODS, REPLICA_SETS
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.ownership import Ownership
+from control_plane.controller_manager.ownership import Ownership, selector_of
 from control_plane.controller_manager.pods import (
     OWNER_INDEX,
     index_by_controller,
@@ -235,14 +236,16 @@ class DeploymentController:
             REPLICA_SETS, name_of(replica_set), namespace_of(replica_set)
         )
         reference = controller_of(existing_set)
-        if (
-            reference is not None
-            and reference.get("uid") == uid_of(deployment)
-            and pod_template_hash.equal_ignoring_hash(
-                existing_set["spec"]["template"], deployment["spec"]["template"]
-            )
+        if pod_template_hash.equal_ignoring_hash(
+            existing_set["spec"]["template"], deployment["spec"]["template"]
         ):
-            return existing_set
+            if reference is not None and reference.get("uid") == uid_of(deployment):
+                return existing_set
+            is_orphan = reference is None and not is_deleting(existing_set)
+            if is_orphan and selector_of(deployment).matches(labels_of(existing_set)):
+                # The next sync adopts it. A second ReplicaSet would replace all of its pods.
+                self._replica_set_informer.cache_own_write(existing_set)
+                raise error
         status = (deployment.get("status") or {}).copy()
         status["collisionCount"] = int(status.get("collisionCount") or 0) + 1
         await self._client.update_status(DEPLOYMENTS, {**self._with_type_meta(deployment), "status": status})
