@@ -40,6 +40,7 @@ def _index(pod: dict) -> str:
 
 
 def check_change(history: History, change: Change) -> Iterator[str]:
+    yield from _taken_from_its_user(history, change)
     if (obj := change.new) is None:
         return
     old = change.old or {}
@@ -76,6 +77,24 @@ def check_change(history: History, change: Change) -> Iterator[str]:
         ]
         if len(devices) > len(set(devices)):
             yield "a device is allocated twice"
+
+
+def _taken_from_its_user(history: History, change: Change) -> Iterator[str]:
+    old, new = change.old or {}, change.new or {}
+    kind = change.object["kind"]
+    if kind == "PersistentVolume" and _phase(new) == "Released" != _phase(old):
+        claim = history.by_uid(new["spec"]["claimRef"]["uid"])
+        if claim is not None:
+            yield f"{label(new)} is released although {label(claim)} exists"
+    if kind == "PersistentVolumeClaim" and not new and _phase(old) == "Bound":
+        for pod in history.live("Pod"):
+            claims = [volume.get("persistentVolumeClaim", {}) for volume in pod["spec"].get("volumes", ())]
+            if _phase(pod) == "Running" and {"claimName": name_of(old)} in claims:
+                yield f"{label(old)} is removed while {label(pod)} runs"
+    if kind == "ResourceClaim" and not new.get("status", {}).get("allocation"):
+        for consumer in old.get("status", {}).get("reservedFor", ()):
+            if _phase(pod := history.by_uid(consumer["uid"]) or {}) == "Running":
+                yield f"{label(old)} is deallocated while {label(pod)} runs"
 
 
 def _status(history: History, obj: dict) -> Iterator[str]:

@@ -27,19 +27,19 @@ async def namespace_defaults(user: User):
     user.expect("ConfigMap", "data ca.crt", lambda found: len(found) == 1 and "CERTIFICATE" in found[0])
 
 
-def _token_secret() -> dict:
-    annotations = {"kubernetes.io/service-account.name": "robot"}
-    return manifest(
-        "Secret", "token", {"annotations": annotations}, type="kubernetes.io/service-account-token"
-    )
+def _token_secret(name: str = "token", account: str = "robot") -> dict:
+    annotations = {"kubernetes.io/service-account.name": account}
+    return manifest("Secret", name, {"annotations": annotations}, type="kubernetes.io/service-account-token")
 
 
-@scenario("serviceaccount-token-controller", irreplaceable="ServiceAccount")
+@scenario("serviceaccount-token-controller", irreplaceable="ServiceAccount|Namespace")
 async def token_secret(user: User):
     await user.create(manifest("ServiceAccount", "robot"), _token_secret())
     await user.wait()
+    await user.create(manifest("ServiceAccount", "later"), _token_secret("later", "later"))
     await user.delete("ServiceAccount/robot")
     user.expect_gone("Secret/token")
+    user.expect("Secret/later", "data.token", bool)
 
 
 @scenario(

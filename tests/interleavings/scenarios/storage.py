@@ -40,8 +40,11 @@ async def dynamic_provisioning(user: User):
 @scenario(*PROTECTION, others=(BINDER, KUBELETS))
 async def volume_protection(user: User):
     await user.given(node("a"))
-    await user.create(volume("disk"), claim(), pod("p", volumes=mounts("data")))
-    for name in ("PersistentVolume/disk", f"{PVC}/data", "Pod/p"):
+    await user.create(volume("disk"), claim(), claim("unused", storageClassName="none"))
+    await user.delete(f"{PVC}/unused")
+    await user.wait()
+    await user.create(pod("p", volumes=mounts("data")))
+    for name in (f"{PVC}/data", "PersistentVolume/disk", "Pod/p"):
         await user.wait()
         await user.delete(name)
     user.expect_gone("PersistentVolume/disk", f"{PVC}/data")

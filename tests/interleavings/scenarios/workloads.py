@@ -79,6 +79,16 @@ async def finished_job_expires(user: User):
     user.expect_count("Pod", 0)
 
 
+@scenario("ttl-after-finished-controller", others=(JOBS, KUBELETS), irreplaceable=".")
+async def finished_job_gets_more_time(user: User):
+    await user.given(node("a"))
+    for name, seconds in (("goes", 0), ("stays", 10)):
+        await user.create(manifest("Job", name, spec=job_spec(ttlSecondsAfterFinished=seconds)))
+    await user.wait()
+    await user.change("Job/stays", spec={"ttlSecondsAfterFinished": 86400})
+    user.expect("Job", "metadata.name", ["stays"])
+
+
 async def _scale(user: User, kind: str):
     await user.given(node("a"))
     await user.create(workload(kind, replicas=2))
@@ -152,6 +162,27 @@ async def statefulset_claims(user: User):
     await user.change("StatefulSet/web", spec={"replicas": 1})
     user.expect("PersistentVolumeClaim", "metadata.name", ["data-web-0"])
     user.expect("Pod", "metadata.name", ["web-0"])
+
+
+async def _orphan_and_adopt(user: User, kind: str):
+    """As after `kubectl delete --cascade=orphan`, which is how users change an immutable field."""
+    await user.given(node("a"))
+    await user.create(workload(kind))
+    await user.wait()
+    await user.delete(f"{kind}/web", propagation_policy="Orphan")
+    await user.wait()
+    await user.create(workload(kind))
+    user.expect("Pod", "metadata.ownerReferences.0.controller", [True])
+
+
+@scenario("deployment-controller", others=("replicaset-controller", KUBELETS), irreplaceable=".")
+async def deployment_orphans_and_adopts(user: User):
+    await _orphan_and_adopt(user, "Deployment")
+
+
+@scenario("statefulset-controller", others=(KUBELETS,), irreplaceable=".")
+async def statefulset_orphans_and_adopts(user: User):
+    await _orphan_and_adopt(user, "StatefulSet")
 
 
 @scenario("daemonset-controller", others=(SCHEDULER, KUBELETS))
