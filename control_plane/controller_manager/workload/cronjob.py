@@ -13,6 +13,7 @@ from control_plane.api.errors import StatusError, is_already_exists, is_not_foun
 from control_plane.api.meta import (
     GroupVersionKind,
     ObjectKey,
+    annotations_of,
     controller_of,
     format_time,
     is_deleting,
@@ -260,6 +261,8 @@ class CronJobController:
             (spec.get("successfulJobsHistoryLimit"), "Complete"),
         ):
             for job in jobs_beyond_history_limit(jobs, limit, end):
+                if not _is_run_recorded(cron_job, job):
+                    continue  # Until the status has this run, only the Job's name prevents a second one.
                 with contextlib.suppress(StatusError):
                     await self._delete_job(cron_job, _job_reference(job), status)
 
@@ -382,6 +385,16 @@ class CronJobController:
         job_metrics.CREATION_SKEW.observe((created_at - due_at).total_seconds())
         self._recorder.event(cron_job, "Normal", "SuccessfulCreate", f"Created job {name_of(created_job)}")
         return created_job
+
+
+def _is_run_recorded(cron_job: v1.CronJob, job: v1.Job) -> bool:
+    """Whether the stored ``lastScheduleTime`` covers the Job. One that a user created has no schedule."""
+    try:
+        scheduled_at = parse_time(annotations_of(job).get(SCHEDULED_ANNOTATION, ""))
+    except ValueError:
+        return True
+    last_schedule_time = (cron_job.get("status") or {}).get("lastScheduleTime")
+    return last_schedule_time is not None and scheduled_at <= parse_time(last_schedule_time)
 
 
 def _remove_from_active_list(status: v1.CronJobStatus, uid: str) -> None:

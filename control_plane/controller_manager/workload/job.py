@@ -27,7 +27,7 @@ from control_plane.api.meta import (
     namespace_of,
     uid_of,
 )
-from control_plane.api.resources import JOBS, PODS
+from control_plane.api.resources import JOBS, NAMESPACES, PODS
 from control_plane.client import identity, own_writes
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
@@ -80,6 +80,8 @@ class JobController:
         self._ref_manager = Ownership(
             context.client, KIND, self._job_informer, self._pod_informer, finalizer=job_pods.FINALIZER
         )
+        self._namespace_informer: Informer[v1.Namespace] = context.informers.informer(NAMESPACES)
+        self._namespace_informer.on_change(self._on_namespace)
         self._job_informer.add_handler(
             on_add=self._enqueue, on_update=lambda _, new: self._enqueue(new), on_delete=self._on_job_deleted
         )
@@ -98,6 +100,11 @@ class JobController:
 
     def _enqueue(self, obj: v1.Job) -> None:
         self._controller.enqueue(key_of(obj))
+
+    def _on_namespace(self, namespace: v1.Namespace) -> None:
+        if is_deleting(namespace):
+            for job in self._job_informer.lister.list(name_of(namespace)):
+                self._enqueue(job)
 
     def _on_job_deleted(self, job: v1.Job) -> None:
         self._expectations.forget(key_of(job))
@@ -143,7 +150,11 @@ class JobController:
         if not is_suspended and (not status.get("startTime") or is_condition_true(job, "Suspended")):
             status["startTime"] = format_time(now)
         original_job, job = job, {**job, "status": status}
-        counts = job_progress.count_terminated_pods(job, status, pods, ended="")
+        # A terminating namespace rejects new pods, and deletes the Job only once the old ones are gone.
+        can_create_pods = not is_deleting(self._namespace_informer.lister.get(key.namespace) or {})
+        counts = job_progress.count_terminated_pods(
+            job, status, pods, ended="", can_create_pods=can_create_pods
+        )
         end = job_completion.terminal_condition(job, counts, pods, now)
         wait_seconds: float | None = None
         failure: BaseException | None = None

@@ -61,13 +61,13 @@ def flush_uncounted_pods(job: v1.Job, pods: Iterable[v1.Pod]) -> v1.JobStatus:
 
 
 def count_terminated_pods(
-    job: v1.Job, status: v1.JobStatus, pods: Sequence[v1.Pod], *, ended: str
+    job: v1.Job, status: v1.JobStatus, pods: Sequence[v1.Pod], *, ended: str, can_create_pods: bool = True
 ) -> JobCounts:
     """Counts the terminated pods that still have the tracking finalizer.
 
     ``ended`` is Complete, Failed or empty. A finished Job also releases its running pods, which count as
     failed if the Job has failed. Successful indexes need no uncounted list, because an index can count only
-    once.
+    once. A failed pod waits for its replacement only if the Job ``can_create_pods``.
     """
     uncounted_pods = status.get("uncountedTerminatedPods") or {}
     old_failed_indexes = job_pods.parse_indexes(status.get("failedIndexes") or "")
@@ -86,7 +86,7 @@ def count_terminated_pods(
     )
     recorded_uids = {*result.uncounted_succeeded, *result.uncounted_failed}
     newly_completed: set[int] = set()
-    if not ended and not is_deleting(job):
+    if can_create_pods and not ended and not is_deleting(job):
         result.waiting = _failed_pods_awaiting_replacement(job, result, pods)
     waiting_uids = {uid_of(pod) for pod in result.waiting.values()}
     for pod in pods:
