@@ -24,6 +24,23 @@ _ACCEPTED = (
         "also drop their expectation then, and can create another pod before they see it.",
     ),
     (
+        r"^job-suspended\|PATCH pods #1\|",
+        r"runs work twice",
+        "Like upstream's, the controller removes a pod's finalizer before it deletes the pod. If the Job is "
+        "resumed in between, that pod's success is not counted.",
+    ),
+    (
+        r"^service-replaced\|.*\|restart slow services",
+        r"^[34] EndpointSlice objects were created|^[23] EndpointSlice objects were removed",
+        "A controller whose first list has the old Service creates its slice once more, as upstream's does.",
+    ),
+    (
+        r"orphans-and-adopts\|POST \w+ #1\|(lag|expire) (replicasets|pods|controllerrevisions)",
+        r"objects were",
+        "The garbage collector cannot orphan a dependent that its watch has not delivered yet, so it deletes "
+        "it later. Upstream's also orphans only what is in its graph.",
+    ),
+    (
         r"^(kubelet-|volume-moves-between-nodes)",
         r"^PATCH nodes/status \w+ was meant for an earlier object",
         "This status describes the machine, so upstream's kubelet and attach/detach controller also patch "

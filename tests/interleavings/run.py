@@ -256,7 +256,6 @@ class Run(logging.Handler):
         return faults
 
     async def _inject(self, fault: list[str], call: Call, send: Send) -> bytes:
-        client = self._client
         match fault:
             case ["fail"]:
                 raise StatusError(500, "InternalError", "etcdserver: leader changed")
@@ -275,16 +274,23 @@ class Run(logging.Handler):
             case ["delay-admission"]:
                 self._cluster.before_validation = self._delay_admission
             case ["lag", resource]:
-                client.hold_events(resource, _FAULT_SECONDS)
+                for client in self._clients_of_informers():
+                    client.hold_events(resource, _FAULT_SECONDS)
             case ["expire", resource]:
-                client.hold_lists(resource, _FAULT_SECONDS)
-                client.expire_watches(resource)
+                for client in self._clients_of_informers():
+                    client.hold_lists(resource, _FAULT_SECONDS)
+                    client.expire_watches(resource)
                 await asyncio.sleep(0.01)
             case ["delete" | "recreate" as action, name, *watch]:
                 await self._remove(self._victims(call)[name], action == "recreate", "".join(watch))
             case _:
                 raise ValueError(f"unknown fault {fault}")
         return await send()
+
+    def _clients_of_informers(self) -> list[DelayingClient]:
+        """The garbage collector shares the controllers' informers, so it lags when they do."""
+        is_controller = set(self._scenario.subject) <= CONTROLLERS.keys()
+        return [self._client, self._cleaners_client] if is_controller else [self._client]
 
     async def _restart(self, slow_lists: list[str]) -> None:
         self._kill_subject()
@@ -302,10 +308,7 @@ class Run(logging.Handler):
         """Holds the call while the object goes. Finalizers may wait for the call, so that is limited."""
         self._removed, self._recreates = label(obj), recreate
         resource = resource_of(obj).resource
-        # The garbage collector shares the controllers' informers, so it cannot learn of this before them.
-        clients = [self._client]
-        if set(self._scenario.subject) <= CONTROLLERS.keys():
-            clients.append(self._cleaners_client)
+        clients = self._clients_of_informers()
         for client in clients if watch else ():
             client.hold_events(resource, _FAULT_SECONDS)
         removal = self._spawn(self._user.remove(obj, recreate=recreate))

@@ -57,6 +57,17 @@ async def taint_eviction(user: User):
     user.expect("Pod", "metadata.name", ["tolerant"])
 
 
+@scenario("node-lifecycle-controller", others=(KUBELETS_WITH_HEARTBEATS,), periodic=_HEARTBEATS)
+async def node_tainted_by_two(user: User):
+    """Taints are one list, so the controller must not overwrite the administrator's."""
+    await user.create(node("a"))
+    taints = [{"key": "mine", "effect": "NoSchedule"}]
+    for spec in ({"unschedulable": True}, {"taints": taints}, {"unschedulable": None}):
+        await user.wait()
+        await user.change("Node/a", spec=spec)
+    user.expect("Node/a", "spec.taints", taints)
+
+
 @scenario(KUBELETS, periodic=_HEARTBEATS)
 async def kubelet_runs_and_stops_pod(user: User):
     await user.given(node("a"))

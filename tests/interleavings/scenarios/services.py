@@ -25,6 +25,17 @@ def _is_only_the_new_pod(user: User, addresses: list) -> bool:
     return [address["targetRef"]["uid"] for address in addresses or ()] == [user.owner("Pod/new")["uid"]]
 
 
+@scenario("endpoints-controller", "endpointslice-controller", others=(KUBELETS,))
+async def service_replaced(user: User):
+    await user.given(node("a"), pod("old", "old"), pod("new"))
+    await user.create(service(selector={"app": "old"}))
+    await user.wait()
+    await user.delete("Service/web")
+    await user.create(service(selector={"app": "web"}))
+    user.expect("Endpoints/web", "subsets.0.addresses", lambda found: _is_only_the_new_pod(user, found))
+    user.expect("EndpointSlice", "endpoints.0.targetRef.name", ["new"])
+
+
 @scenario("endpoints-controller", others=(KUBELETS,))
 async def endpoints(user: User):
     await _replace_backend(user)

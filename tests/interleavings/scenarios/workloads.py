@@ -47,6 +47,34 @@ async def job_suspended(user: User):
     user.expect("Job/j", "status.conditions.Complete.status", "True")
 
 
+@scenario(JOBS, others=(KUBELETS,))
+async def job_deadline(user: User):
+    await user.given(node("a"))
+    await user.create(manifest("Job", "j", spec=job_spec("run=600s,stop=1s", activeDeadlineSeconds=5)))
+    user.expect("Job/j", "status.conditions.Failed.reason", "DeadlineExceeded")
+    user.expect("Job/j", "status.failed", lambda count: count in (None, 1))
+    user.expect_count("Pod", 0)
+
+
+@scenario(JOBS, others=(KUBELETS,))
+async def job_index_retries(user: User):
+    await user.given(node("a"))
+    spec = job_spec("run=2s,exit=1", completionMode="Indexed", completions=1, backoffLimitPerIndex=1)
+    await user.create(manifest("Job", "j", spec=spec))
+    user.expect("Job/j", "status.failedIndexes", "0")
+    user.expect("Job/j", "status.failed", 2)
+
+
+@scenario("cronjob-controller", others=(JOBS, KUBELETS), irreplaceable=".")
+async def cronjob_without_history(user: User):
+    await user.given(node("a"))
+    spec = {"successfulJobsHistoryLimit": 0, "jobTemplate": {"spec": job_spec()}}
+    await user.create(manifest("CronJob", "c", spec={"schedule": "1 0 1 1 *", **spec}))
+    await user.wait(60)
+    user.expect("CronJob/c", "status.lastScheduleTime", "2030-01-01T00:01:00Z")
+    user.expect_count("Job", 0)
+
+
 @scenario("cronjob-controller", others=(JOBS, KUBELETS))
 async def cronjob(user: User):
     await user.given(node("a"))
@@ -162,6 +190,23 @@ async def statefulset_claims(user: User):
     await user.change("StatefulSet/web", spec={"replicas": 1})
     user.expect("PersistentVolumeClaim", "metadata.name", ["data-web-0"])
     user.expect("Pod", "metadata.name", ["web-0"])
+
+
+@scenario("statefulset-controller", others=(KUBELETS, "persistentvolumeclaim-protection-controller"))
+async def statefulset_keeps_claims(user: User):
+    """The retention policy is changed in time, so the PVC must survive the scale-down."""
+    await user.given(node("a"))
+    settings = {
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim_spec()}],
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Delete"},
+    }
+    await user.create(workload("StatefulSet", **settings))
+    await user.wait()
+    policy = {"whenScaled": "Retain", "whenDeleted": "Retain"}
+    await user.change("StatefulSet/web", spec={"persistentVolumeClaimRetentionPolicy": policy})
+    await user.wait()
+    await user.change("StatefulSet/web", spec={"replicas": 0})
+    user.expect("PersistentVolumeClaim/data-web-0", "metadata.ownerReferences", None)
 
 
 async def _orphan_and_adopt(user: User, kind: str):
