@@ -41,6 +41,12 @@ _ACCEPTED = (
         "it later. Upstream's also orphans only what is in its graph.",
     ),
     (
+        r"^statefulset-(keeps-)?claims\|POST persistentvolumeclaims",
+        r"^PersistentVolumeClaim(/data-web-0 metadata.ownerReferences| metadata.name is .*data-web-1)",
+        "The StatefulSet was scaled down between the creation of a PVC and that of its pod. Like upstream's, "
+        "the controller applies the retention policy only to the PVCs of existing pods.",
+    ),
+    (
         r"^(kubelet-|volume-moves-between-nodes)",
         r"^PATCH nodes/status \w+ was meant for an earlier object",
         "This status describes the machine, so upstream's kubelet and attach/detach controller also patch "

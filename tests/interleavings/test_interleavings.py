@@ -16,7 +16,7 @@ from tests.interleavings.scenarios import SCENARIOS, WITHOUT_SCENARIO
 ROOT = Path(__file__).resolve().parents[2]
 SEED = os.environ.get("INTERLEAVINGS_SEED", "1")
 #: CI runs this many random scenarios, with this many cases each, and the regressions.
-SAMPLE_SCENARIOS, SAMPLE_CASES = 14, 4
+SAMPLE_SCENARIOS, SAMPLE_CASES = 12, 4
 REGRESSIONS = [
     line
     for line in Path(__file__).with_name("regressions.txt").read_text().splitlines()

@@ -147,8 +147,10 @@ class Fleet:
             return
         if sim_node.task is not None:
             sim_node.task.cancel()
-        for uid in sim_node.pods:
+        for uid, sim_pod in sim_node.pods.items():
             self._forget_pod(uid)
+            # The Node may be recreated before its pods are collected.
+            self._pods_awaiting_node.setdefault(meta.name_of(node), {})[uid] = sim_pod.object
 
     async def _run_heartbeats(self, node: members.Node) -> None:
         """Reports the node as ready if necessary, then keeps renewing its Lease."""
