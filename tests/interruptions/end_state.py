@@ -14,7 +14,10 @@ from kubeforge.state import local as states
 from kubeforge.state.remote import archive
 from tests.interruptions import invariants, machines
 
-_KEY = re.compile(r"-----BEGIN [^-]+-----[^-]+-----END [^-]+-----|LS0tLS1CRUdJT[\w+/=]+|(?<=secret: )\S+")
+_KEY = re.compile(
+    r"-----BEGIN [^-]+-----[^-]+-----END [^-]+-----|LS0tLS1CRUdJT[\w+/=]+|(?<=secret: )\S+"
+    r"|[\w+/]{43}=(?= key)"
+)
 _VARYING = re.compile(r"\b1[789]\d{8}\b|\d{4}-\d\d-\d\dT[\d:.]+Z|(?<=name: )key-?\w+")
 _IGNORED_FILES = re.compile(r"^(run|tmp|etc/kubeforge/state|var/lib/kube-apiserver)/")
 

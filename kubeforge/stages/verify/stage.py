@@ -442,7 +442,9 @@ async def _delete_namespace(api: rest.Client, *, wait: bool = True) -> None:
     """Remove the namespace; with `wait`, until it is gone."""
     limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     try:
-        await api.delete(api_resources.NAMESPACES, NAMESPACE)
+        # With the UID, the session can retry the request.
+        uid = (await api.get(api_resources.NAMESPACES, NAMESPACE))["metadata"]["uid"]
+        await api.delete(api_resources.NAMESPACES, NAMESPACE, uid=uid)
         while wait:
             await api.get(api_resources.NAMESPACES, NAMESPACE)
             stuck = errors.VerifyError(
