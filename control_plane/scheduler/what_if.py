@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -23,13 +24,15 @@ _FILTERS = tuple(
 )
 #: The reason for a pod that cannot be parsed.
 MALFORMED = ""
+_CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes after a change, and the pods that run before it.
 
     The pods with the UIDs in ``evicted`` need a node, and keep the one that they get. Those in ``probed`` are
-    only tested, one at a time, and stay where they are.
+    only tested, one at a time, and stay where they are. Those in ``drained`` leave each node in turn, while
+    only that node is cordoned.
     """
 
     nodes: list[Any]
@@ -39,6 +42,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     namespaces: dict[str, dict[str, str]] = {}
     evicted: list[str] = []
     probed: list[str] = []
+    drained: list[str] = []
 
 
 def unschedulable_pods(request: Request) -> dict[str, str]:
@@ -82,12 +86,27 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
                 node = table.node_names[int(rows[free_cpu[rows].argmax()])]
         table.add_pod(info, node)
 
-    evicted = sorted(pods.keys() & request.evicted, key=lambda uid: _placement_order(pods[uid][0]))
-    for uid in evicted:
-        place(uid, stays=False)
-    # A pod may have affinity to one that was placed after it.
-    for uid in [uid for uid in evicted if uid in reasons and pods[uid][0].affinity]:
-        place(uid, stays=False)
+    def evict(uids: Iterable[str]) -> None:
+        evicted = sorted(uids, key=lambda uid: _placement_order(pods[uid][0]))
+        for uid in evicted:
+            place(uid, stays=False)
+        # A pod may have affinity to one that was placed after it.
+        for uid in [uid for uid in evicted if uid in reasons and pods[uid][0].affinity]:
+            place(uid, stays=False)
+
+    drained: dict[str, list[str]] = {}
+    for uid in pods.keys() & request.drained:
+        drained.setdefault(pods[uid][1], []).append(uid)
+    for node in request.nodes:
+        if uids := drained.get(name_of(node)):
+            taints = [*(node["spec"].get("taints") or ()), _CORDON]
+            table.set_node(node | {"spec": node["spec"] | {"unschedulable": True, "taints": taints}})
+            evict(uids)
+            table.set_node(node)
+            for uid in uids:
+                table.remove_pod(uid)
+                table.add_pod(*pods[uid])
+    evict(pods.keys() & request.evicted)
     for uid in sorted(pods.keys() & request.probed):
         place(uid, stays=True)
     return reasons

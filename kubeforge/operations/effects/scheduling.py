@@ -1,19 +1,13 @@
-"""Runs `control_plane.scheduler.what_if`, in a subprocess because the admin package must not import it."""
+"""Asks the scheduler's filters which pods of a snapshot would get no node."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Collection, Mapping, Sequence
-
-import msgspec
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from kubeforge import errors
+from kubeforge.operations import scheduler_filters
 from kubeforge.operations.effects.snapshot import Snapshot
-
-TIMEOUT_SECONDS = 120.0
 
 
 def unschedulable_pods(
@@ -39,17 +33,4 @@ def unschedulable_pods(
         "evicted": list(evicted),
         "probed": list(probed),
     }
-    try:
-        process = subprocess.run(
-            [sys.executable, "-P", "-m", "control_plane.scheduler.what_if"],
-            input=msgspec.json.encode(request),
-            capture_output=True,
-            timeout=TIMEOUT_SECONDS,
-            check=False,
-        )
-    except subprocess.TimeoutExpired as error:
-        raise errors.VerifyError(f"the scheduler's filters took over {TIMEOUT_SECONDS:.0f} s") from error
-    if process.returncode:
-        last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise errors.VerifyError(f"the scheduler's filters failed: {last_line}")
-    return msgspec.json.decode(process.stdout, type=dict[str, str])
+    return scheduler_filters.run(**request)

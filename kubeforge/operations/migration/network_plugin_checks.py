@@ -8,11 +8,13 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import meta, node_affinity, selectors, tolerations
+from control_plane.api import meta, selectors
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
+    NAMESPACES,
     NETWORK_POLICIES,
     NODES,
+    PERSISTENT_VOLUME_CLAIMS,
     PERSISTENT_VOLUMES,
     POD_DISRUPTION_BUDGETS,
     PODS,
@@ -21,6 +23,7 @@ from control_plane.api.resources import (
 from control_plane.client import rest
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
+from kubeforge.operations import scheduler_filters
 from kubeforge.operations.migration import network_plugin_addons as addons
 from kubeforge.operations.migration import network_plugin_addresses as addresses
 from kubeforge.operations.migration import network_plugin_calico as calico
@@ -49,7 +52,6 @@ _OWN_CNI_TYPES = {
 }
 """The values of `type` in the configurations that the plugins write themselves."""
 _DNS_BUDGET = meta.ObjectKey("kube-system", "coredns")
-_CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +65,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     plan: addresses.AddressPlan
     budgets: Sequence[Object] = ()
     volumes: Sequence[Object] = ()
+    claims: Sequence[Object] = ()
+    namespaces: Sequence[Object] = ()
 
     def custom(self, resource: GroupVersionResource) -> list[Object]:
         return [obj for obj in self.custom_objects if obj["kind"] == resource.kind]
@@ -91,6 +95,8 @@ async def read_cluster(api: rest.Client, old: str, new_addon: sources.Addon | No
         plan=plan,
         budgets=(await api.list(POD_DISRUPTION_BUDGETS)).items,
         volumes=(await api.list(PERSISTENT_VOLUMES)).items,
+        claims=(await api.list(PERSISTENT_VOLUME_CLAIMS)).items,
+        namespaces=(await api.list(NAMESPACES)).items,
     )
 
 
@@ -150,14 +156,14 @@ def chained_plugin_problems(members: Mapping[str, facts.Facts]) -> Iterator[str]
 
 def _budget_problems(cluster: Cluster) -> Iterator[str]:
     """All pods on a node stop when its plugin changes, so those that cannot move are down together."""
+    unmovable = _unmovable_pods(cluster) if cluster.budgets else {}
     for budget in cluster.budgets:
         selector = selectors.from_pdb_selector(budget["spec"].get("selector"))
         stranded = collections.Counter(
             pod["spec"]["nodeName"]
             for pod in cluster.pods
             if meta.namespace_of(pod) == meta.namespace_of(budget) and selector.matches(meta.labels_of(pod))
-            if addresses.uses_pod_network(pod) and drain.needs_eviction(pod)
-            if meta.is_condition_true(pod, "Ready") and not _can_run_while_cordoned(pod, cluster)
+            if meta.is_condition_true(pod, "Ready") and unmovable.get(meta.uid_of(pod))
         )
         allowed = (budget.get("status") or {}).get("disruptionsAllowed", 0)
         if names := [name for name, count in stranded.items() if count > allowed]:
@@ -174,35 +180,20 @@ def _budget_problems(cluster: Cluster) -> Iterator[str]:
             )
 
 
-def _can_run_while_cordoned(pod: Object, cluster: Cluster) -> bool:
-    """Return whether taints, node affinity and volumes leave a pod any node while its own is cordoned."""
-    spec = pod["spec"]
-    claims = {
-        (meta.namespace_of(pod), volume["persistentVolumeClaim"]["claimName"])
-        for volume in spec.get("volumes") or ()
-        if "persistentVolumeClaim" in volume
-    }
-    volume_terms = [
-        required.get("nodeSelectorTerms") or ()
-        for volume in (cluster.volumes if claims else ())
-        if (claim := volume["spec"].get("claimRef")) and (claim.get("namespace"), claim.get("name")) in claims
-        if (required := (volume["spec"].get("nodeAffinity") or {}).get("required"))
-    ]
-
-    def fits(node: Object) -> bool:
-        is_cordoned = meta.name_of(node) == spec["nodeName"] or node["spec"].get("unschedulable")
-        taints = [*(node["spec"].get("taints") or ()), *([_CORDON] if is_cordoned else [])]
-        return (
-            all(
-                taint["effect"] == "PreferNoSchedule"
-                or tolerations.tolerations_tolerate_taint(spec.get("tolerations") or (), taint)
-                for taint in taints
-            )
-            and node_affinity.matches_required_affinity(spec, node)
-            and all(any(node_affinity.matches_term(term, node) for term in terms) for terms in volume_terms)
-        )
-
-    return any(map(fits, cluster.nodes))
+def _unmovable_pods(cluster: Cluster) -> dict[str, str]:
+    """Return the pods that get no node while their own is cordoned, by UID."""
+    return scheduler_filters.run(
+        nodes=cluster.nodes,
+        pods=cluster.pods,
+        claims=cluster.claims,
+        volumes=cluster.volumes,
+        namespaces={meta.name_of(item): meta.labels_of(item) for item in cluster.namespaces},
+        drained=[
+            meta.uid_of(pod)
+            for pod in cluster.pods
+            if addresses.uses_pod_network(pod) and drain.needs_eviction(pod)
+        ],
+    )
 
 
 def _old_addon_problems(old: str, inventory: model.Inventory, cluster: Cluster) -> Iterator[str]:

@@ -179,6 +179,7 @@ def test_chained_plugin_of_a_service_mesh_blocks_the_change() -> None:
         pytest.param(1, {}, 2, False, id="lenient-pdb"),
         pytest.param(1, {"tolerations": [{"operator": "Exists"}]}, 1, False, id="tolerates-the-cordon"),
         pytest.param(2, {}, 1, False, id="other-node"),
+        pytest.param(2, {"overhead": {"cpu": "1500m"}}, 0, True, id="room-for-one-pod-only"),
         pytest.param(
             2, {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}, 1, True, id="local-volume"
         ),
@@ -188,25 +189,28 @@ def test_pdb_of_pods_that_cannot_move_blocks_the_change(
     tmp_path: Path, node_count: int, pod_fields: dict, allowed: int, is_blocked: bool
 ) -> None:
     nodes, metadata = [_node(number) for number in range(node_count)], {"namespace": "shop", "name": "web"}
+    for node in nodes:
+        node["status"]["allocatable"] = {"cpu": "2", "memory": "1Gi", "pods": "110"}
     pod = {
-        "metadata": metadata,
-        "spec": {"nodeName": "n0", **pod_fields},
+        "spec": {"nodeName": "n0", "containers": [{"name": "main"}], **pod_fields},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
     }
     term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n0"]}]}
+    claim = {"namespace": "shop", "name": "data", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}}
     volume = {
         "claimRef": {"namespace": "shop", "name": "data"},
         "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
     }
     cluster = checks.Cluster(
         nodes=nodes,
-        pods=[pod, pod],
+        pods=[pod | {"metadata": metadata | {"name": uid, "uid": uid}} for uid in "ab"],
         policies=[],
         old_objects=[],
         custom_objects=[],
         plan=addresses.plan_without_calico(nodes),
         budgets=[{"metadata": metadata, "spec": {"selector": {}}, "status": {"disruptionsAllowed": allowed}}],
-        volumes=[{"spec": volume}],
+        volumes=[{"metadata": {"name": "local"}, "spec": volume}],
+        claims=[{"metadata": claim, "spec": {"volumeName": "local"}, "status": {"phase": "Bound"}}],
     )
     inventory = load_inventory(tmp_path, network={"plugin": "flannel"})
     problems = "".join(checks.problems("kubeforge", inventory, cluster, []))
