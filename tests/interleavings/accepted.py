@@ -12,7 +12,7 @@ _ACCEPTED = (
         "Like upstream's, these cleaners do not retry before their next pass, minutes to a day later.",
     ),
     (
-        r"^crd-deletion\|(.*\|restart slow|GET discovery #1\|(fail|lose-reply|delay-reply))",
+        r"^crd-deletion\|(.*\|restart slow|GET discovery #[12]\|(fail|lose-reply|delay-reply))",
         r"outlives its owner|number of ConfigMap",
         "The CRD came and went before the garbage collector saw its objects. Upstream's cannot look up an "
         "owner of an unknown kind either, and keeps its dependents.",
@@ -35,7 +35,7 @@ _ACCEPTED = (
         "A controller whose first list has the old Service creates its slice once more, as upstream's does.",
     ),
     (
-        r"orphans-and-adopts\|POST \w+ #1\|(lag|expire) (replicasets|pods|controllerrevisions)",
+        r"orphans-and-adopts\|POST \w+ #1\|(delay-admission|(lag|expire) (replicasets|pods|controllerrev))",
         r"objects were",
         "The garbage collector cannot orphan a dependent that its watch has not delivered yet, so it deletes "
         "it later. Upstream's also orphans only what is in its graph.",

@@ -84,6 +84,12 @@ class DelayingClient(QuietClient):
                     events.get_nowait()
                 events.put_nowait(StatusError(410, "Expired", "too old resource version"))
 
+    async def send(self, method, path, **options):
+        data = await super().send(method, path, **options)
+        if method == "GET" and self._lists_held_until:
+            await _sleep_until(self._lists_held_until.get(path.rpartition("/")[2], 0))
+        return data
+
     async def watch(self, resource, *args, **options):
         events: asyncio.Queue = asyncio.Queue()
         source = super().watch(resource, *args, **options)
@@ -131,8 +137,6 @@ class SubjectClient(DelayingClient):
         finally:
             if not asyncio.current_task().cancelling():
                 await self._hang_if_dead()
-        if method == "GET" and not call.name:
-            await _sleep_until(self._lists_held_until.get(call.resource, 0))
         self.seen_uids.update(uid.decode() for uid in re.findall(rb'"uid":"([^"]+)"', data))
         return data
 

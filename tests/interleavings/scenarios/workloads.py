@@ -216,6 +216,8 @@ async def _orphan_and_adopt(user: User, kind: str):
     await user.wait()
     await user.delete(f"{kind}/web", propagation_policy="Orphan")
     await user.wait()
+    if user.history.find(f"{kind}/web"):  # A fault is holding up the garbage collector.
+        await user.wait(30)
     await user.create(workload(kind))
     user.expect("Pod", "metadata.ownerReferences.0.controller", [True])
 
