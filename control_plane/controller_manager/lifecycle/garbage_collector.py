@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from control_plane.api import memo, scheme, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
-from control_plane.api.meta import Object, key_of, metadata, name_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, key_of, metadata, name_of, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
 from control_plane.client import paused_namespaces
 from control_plane.client.controller import Controller
@@ -111,6 +111,20 @@ class GarbageCollector:
             on_update=functools.partial(_call_with_new_object, on_object),
             on_delete=lambda obj: self._on_object_deleted(uid_of(obj)),
         )
+        informer.on_progress(functools.partial(self._on_progress, informer.resource))
+
+    def _on_progress(self, resource: GroupVersionResource, key: ObjectKey | None) -> None:
+        if key is None:  # A list has finished.
+            self._recheck_unseen_owners(resource)
+
+    def _recheck_unseen_owners(self, resource: GroupVersionResource) -> None:
+        """An owner that came and went while its resource was not watched causes no event."""
+        if not self._is_running:
+            return
+        for uid in self._dependents_of.keys() - self._graph.keys():
+            for dependent in self._dependents(uid):
+                if any(owner["uid"] == uid and owner["kind"] == resource.kind for owner in dependent.owners):
+                    self._enqueue(dependent.uid)
 
     async def run(self) -> None:
         await wait_for_listable(self._informers, self._clock)
@@ -176,6 +190,7 @@ class GarbageCollector:
 
     def _forget_resource(self, resource: GroupVersionResource) -> None:
         """Drops a resource's objects from the graph. They may still exist in another version."""
+        self._recheck_unseen_owners(resource)
         for uid in [uid for uid, node in self._graph.items() if node.resource == resource]:
             self._remove_node(uid)
 
