@@ -35,10 +35,10 @@ _ACCEPTED = (
         "A controller whose first list has the old Service creates its slice once more, as upstream's does.",
     ),
     (
-        r"orphans-and-adopts\|POST \w+ #1\|(delay-admission|(lag|expire) (replicasets|pods|controllerrev))",
-        r"objects were",
-        "The garbage collector cannot orphan a dependent that its watch has not delivered yet, so it deletes "
-        "it later. Upstream's also orphans only what is in its graph.",
+        r"orphans-and-adopts\|.* #[12]\|(delay-|\w+ (replicasets|pods|controllerrevisions)$)",
+        r"objects were|^only after a restart: created ControllerRevision",
+        "The garbage collector cannot orphan a dependent that it has not seen yet, so it deletes it later. "
+        "Upstream's also orphans only what is in its graph.",
     ),
     (
         r"^statefulset-(keeps-)?claims\|POST persistentvolumeclaims",

@@ -28,6 +28,7 @@ _FAULT_SECONDS, _DOWN_SECONDS = 20, 3
 _SETTLED_SECONDS, _SILENT_SECONDS = 100, 60
 _MAX_SETTLING_SECONDS = 900
 _MAX_CALLS = 600
+_WATCH_FAULTS = ("lag", "expire", "disconnect")
 #: Later calls of the same kind get no faults.
 _MAX_OCCURRENCES = 12
 
@@ -226,7 +227,7 @@ class Run(logging.Handler):
             faults[point] = ["restart", "fail", "lose-reply", "delay-reply"]
             if not point.startswith("GET"):
                 faults[point].append("delay-admission")
-            faults[point] += [f"{fault} {resource}" for resource in changing for fault in ("lag", "expire")]
+            faults[point] += [f"{fault} {resource}" for resource in changing for fault in _WATCH_FAULTS]
             faults[point] += [f"restart slow {resource}" for resource in used]
             faults[point] += removals
         return faults
@@ -276,6 +277,10 @@ class Run(logging.Handler):
             case ["lag", resource]:
                 for client in self._clients_of_informers():
                     client.hold_events(resource, _FAULT_SECONDS)
+            case ["disconnect", resource]:
+                for client in self._clients_of_informers():
+                    client.hold_events(resource, _FAULT_SECONDS)
+                    asyncio.get_running_loop().call_later(_FAULT_SECONDS - 1, client.expire_watches, resource)
             case ["expire", resource]:
                 for client in self._clients_of_informers():
                     client.hold_lists(resource, _FAULT_SECONDS)

@@ -55,6 +55,18 @@ async def second_owner(user: User):
 
 
 @scenario(GARBAGE_COLLECTOR)
+async def short_lived_owners(user: User):
+    """A fault at the first owner's deletion can hide the whole life of the second."""
+    for name in ("first", "second"):
+        await user.create(manifest("Secret", name))
+        await user.given(manifest("ConfigMap", name, {"ownerReferences": [user.owner(f"Secret/{name}")]}))
+        await user.wait(2)
+        await user.delete(f"Secret/{name}")
+        await user.wait(2)
+    user.expect_count("ConfigMap", 0)
+
+
+@scenario(GARBAGE_COLLECTOR)
 async def crd_deletion(user: User):
     await user.given(crd("example.test", "App", "apps"))
     await user.wait()
