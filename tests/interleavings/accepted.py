@@ -12,9 +12,9 @@ _ACCEPTED = (
         "Like upstream's, these cleaners do not retry before their next pass, minutes to a day later.",
     ),
     (
-        r"^crd-deletion\|(.*\|restart slow|GET discovery #[12]\|(fail|lose-reply|delay-reply))",
+        r"^crd-deletion\|(.*\|restart|GET discovery #[12]\|(fail|lose-reply|delay-reply))",
         r"outlives its owner|number of ConfigMap",
-        "The CRD came and went before the garbage collector saw its objects. Upstream's cannot look up an "
+        "The CRD was gone before this run of the garbage collector saw it. Upstream's cannot look up an "
         "owner of an unknown kind either, and keeps its dependents.",
     ),
     (

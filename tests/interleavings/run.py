@@ -287,7 +287,8 @@ class Run(logging.Handler):
                     client.expire_watches(resource)
                 await asyncio.sleep(0.01)
             case ["delete" | "recreate" as action, name, *watch]:
-                await self._remove(self._victims(call)[name], action == "recreate", "".join(watch))
+                if victim := self._victims(call).get(name):  # The script may have deleted it just now.
+                    await self._remove(victim, action == "recreate", "".join(watch))
             case _:
                 raise ValueError(f"unknown fault {fault}")
         return await send()
