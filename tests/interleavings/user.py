@@ -165,7 +165,9 @@ class User:
 
     def owner(self, name: str, **fields) -> dict:
         """An owner reference to the last object with this name."""
-        obj = [obj for obj in self.history.last_states.values() if label(obj) == name][-1]
+        created = [obj for obj in self.history.last_states.values() if label(obj) == name]
+        # A fault may have deleted the namespace, which then rejects both the owner and its dependent.
+        obj = created[-1] if created else self.manifests[name]
         return {key: obj[key] for key in ("apiVersion", "kind")} | {
             "name": name_of(obj),
             "uid": uid_of(obj),
