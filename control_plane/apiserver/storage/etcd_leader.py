@@ -14,16 +14,18 @@ from typing import Final, NamedTuple
 
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
 from control_plane.lib.grpc.channel import Channel
-from control_plane.lib.grpc.status import RpcError
 
 log = logging.getLogger(__name__)
 
-#: Round trips in seconds. With a factor of three, no two API servers can prefer different sites in turn.
-QUICK = 0.05
-SLOW = 0.15
-_TIMEOUT: Final = 3.0
+#: Round trips in seconds. With a factor of three or more, no two API servers can prefer different sites.
+QUICK = 0.1
+SLOW = 0.3
+_CONFIRMATIONS: Final = 3
+_ATTEMPTS: Final = 40
+_CALL_TIMEOUT: Final = 10.0
 _PAUSE: Final = 0.2
-_PAUSE_AFTER_MOVE: Final = 10.0
+#: If every leader is slow because of its load, the leadership must not go round all the time.
+_PAUSE_AFTER_HANDOVER: Final = 15.0
 
 
 class Probe(NamedTuple):
@@ -32,58 +34,62 @@ class Probe(NamedTuple):
     member_id: int
     leader_id: int
     seconds: float
-    channel: Channel
 
 
-def choose_successor(probes: Sequence[Probe], member_count: int) -> tuple[Probe, Probe] | None:
-    """Returns a slow leader and the member that should replace it. All API servers choose the same."""
-    leader = next((probe for probe in probes if probe.member_id == probes[0].leader_id), None)
-    if (
-        leader is None
-        or leader.seconds < SLOW
-        or any(probe.leader_id != leader.member_id for probe in probes)
-    ):
+def choose_successor(probes: Sequence[Probe], member_count: int) -> int | None:
+    """Returns the member that should replace a leader that has not responded. All API servers agree on it."""
+    leaders = {probe.leader_id for probe in probes}
+    if len(leaders) != 1 or leaders & {0, *(probe.member_id for probe in probes)}:
         return None
-    quick = {probe.member_id: probe for probe in probes if probe.seconds < QUICK}
-    return (leader, quick[min(quick)]) if 2 * len(quick) > member_count else None
+    quick = {probe.member_id for probe in probes if probe.seconds < QUICK}
+    return min(quick) if 2 * len(quick) > member_count else None
 
 
 async def replace_slow_leader(channels: Sequence[Channel]) -> None:
-    """Moves the leadership if the leader is slow twice in a row. It then pauses, to pace its caller."""
-    for _ in range(2):
-        responses = await asyncio.gather(*map(_probe, channels))
-        choice = choose_successor([probe for probe in responses if probe], len(channels))
-        if choice is None:
-            await asyncio.sleep(_PAUSE)
-            return
-    assert choice is not None
-    leader, successor = choice
-    request = pb.MoveLeaderRequest(targetID=successor.member_id).SerializeToString()
-    try:
-        await leader.channel.unary("/etcdserverpb.Maintenance/MoveLeader", request, _TIMEOUT)
-    except RpcError as error:
-        # Another API server may have been faster.
-        log.info("etcd: the slow leader %x did not hand over: %s", leader.member_id, error.details)
-        await asyncio.sleep(_PAUSE)
-        return
-    log.warning(
-        "etcd: moved the leadership from member %x to %x, because they respond in %.0f and %.0f ms",
-        leader.member_id,
-        successor.member_id,
-        leader.seconds * 1000,
-        successor.seconds * 1000,
-    )
-    await asyncio.sleep(_PAUSE_AFTER_MOVE)
+    """Asks a leader that stays slow to hand over, until it has. It then pauses, to pace its caller.
+
+    The leader gives up a handover after an election timeout, which may not suffice to empty its queue.
+    """
+    slow_rounds, leader_id = 0, 0
+    for _ in range(_ATTEMPTS):
+        probes, silent_channels = await _probe_all(channels)
+        leaders = {probe.leader_id for probe in probes}
+        successor = choose_successor(probes, len(channels)) if silent_channels else None
+        if slow_rounds < _CONFIRMATIONS:
+            if successor is None or (slow_rounds and leaders != {leader_id}):
+                break
+            slow_rounds, leader_id = slow_rounds + 1, probes[0].leader_id
+            if slow_rounds < _CONFIRMATIONS:
+                continue
+            log.warning("etcd: the leader %x responds slowly; asking it to hand over", leader_id)
+        elif (
+            not silent_channels or leaders - {leader_id} or leader_id in (probe.member_id for probe in probes)
+        ):
+            break
+        if successor is not None:
+            request = pb.MoveLeaderRequest(targetID=successor).SerializeToString()
+            for channel in silent_channels:  # All but the leader reject it.
+                _send(channel, "MoveLeader", request)
+    await asyncio.sleep(_PAUSE if slow_rounds < _CONFIRMATIONS else _PAUSE_AFTER_HANDOVER)
 
 
-async def _probe(channel: Channel) -> Probe | None:
+def _send(channel: Channel, method: str, request: bytes) -> asyncio.Future[bytes]:
+    """Starts a call that nobody has to wait for."""
+    call = channel.unary(f"/etcdserverpb.Maintenance/{method}", request, _CALL_TIMEOUT)
+    call.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return call
+
+
+async def _probe_all(channels: Sequence[Channel]) -> tuple[list[Probe], list[Channel]]:
+    """Returns the responses that arrive in time, and the channels that give none."""
     clock = asyncio.get_running_loop().time
-    start_time = clock()
-    try:
-        data = await channel.unary("/etcdserverpb.Maintenance/Status", b"", _TIMEOUT)
-    except RpcError:
-        return None
-    status = pb.StatusResponse.FromString(data)
-    if status.isLearner:
-        return None
-    return Probe(status.header.member_id, status.leader, clock() - start_time, channel)
+    start_time, calls = clock(), {_send(channel, "Status", b""): channel for channel in channels}
+    probes, pending = [], set(calls)
+    while pending and (remaining := start_time + SLOW - clock()) > 0:
+        done, pending = await asyncio.wait(pending, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
+        for call in done:
+            if not call.cancelled() and not call.exception():
+                status = pb.StatusResponse.FromString(call.result())
+                if not status.isLearner:
+                    probes.append(Probe(status.header.member_id, status.leader, clock() - start_time))
+    return probes, [calls[call] for call in pending]
