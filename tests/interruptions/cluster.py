@@ -24,7 +24,7 @@ import prometheus_client
 import uvloop
 
 from control_plane import apiserver, scheduler
-from control_plane.api import meta
+from control_plane.api import meta, resources
 from control_plane.apiserver.admission.quota import status as quota_status
 from control_plane.apiserver.server import listener
 from control_plane.client import config, rest
@@ -209,6 +209,8 @@ class _Server:
         self._stack.push_async_callback(lambda: task)
         self._stack.callback(stop.set)
         await ready.wait()
+        # One check of it that times out on a busy machine would keep every namespace terminating.
+        await cluster.client.delete(resources.API_SERVICES, "v1beta1.metrics.k8s.io")
         self._cluster = cluster
         for work in (*await self._invariants.watches(cluster.client), workloads.reconcile(cluster.client)):
             self._stack.callback(self._group.create_task(work).cancel)
