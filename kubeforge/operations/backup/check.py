@@ -13,6 +13,7 @@ from kubeforge.stages.builtin_objects import manifests
 from kubeforge.state import encryption
 
 _KUBEADM_CONFIG_KEY = "/registry/configmaps/kube-system/kubeadm-config"
+_SECRETS = "/registry/secrets/"
 _BINDINGS = "/registry/clusterrolebindings/"
 _LEASES = "/registry/leases/"
 
@@ -44,11 +45,11 @@ def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
 
 
 def _is_uninstalled(backup: restore_preparation.Contents) -> bool:
-    """Return whether the backup has an API server's default objects, but not those of an installation."""
+    """Return whether the backup has an API server's default objects, but no Secret and no installation."""
     label, owner = manifests.MANAGED_BY_LABEL
     has_bindings = False
     for key, value in backup.found:
-        if key == _KUBEADM_CONFIG_KEY:
+        if key == _KUBEADM_CONFIG_KEY or key.startswith(_SECRETS):
             return False
         if key.startswith(_BINDINGS) and not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             has_bindings = True

@@ -60,6 +60,11 @@ class BackupRunner:
         return result.returncode
 
 
+def marker_of(backup_name: str) -> str:
+    """The hidden file beside a backup of the tests' etcd, which has no namespaces."""
+    return f".{backup_name}.e3b0c44298fc1c14"
+
+
 def test_scheduled_backup_runs_once_prunes_old_files_and_reports_failure(
     run: BackupRunner, tmp_path: Path
 ) -> None:
@@ -67,10 +72,10 @@ def test_scheduled_backup_runs_once_prunes_old_files_and_reports_failure(
     directory = f"--target={target}"
     target.mkdir()
     old, foreign = target / "one-20200101-000000.tar", target / "one-more-20200101-000000.tar"
-    for file in (old, foreign):
+    for file in (old, foreign, target / marker_of(old.name)):
         file.touch()
     assert run("m1", directory) == run("m2", directory) == 0
-    (backup_file,) = set(target.iterdir()) - {foreign}
+    (backup_file,) = set(target.glob("*.tar")) - {foreign}
     assert backup_file != old
     with archive.open_backup(backup_file) as backup, entries.open_datastore(backup.data) as stored_entries:
         assert backup.manifest is not None and backup.manifest.store == "etcd"
@@ -87,7 +92,7 @@ def test_scheduled_backup_runs_once_prunes_old_files_and_reports_failure(
         if event["reason"] == "BackupFailed"
     )
     assert (event["type"], event["involvedObject"]["name"]) == ("Warning", "m2")
-    assert set(target.iterdir()) == {backup_file, foreign}
+    assert set(target.iterdir()) == {backup_file, target / marker_of(backup_file.name), foreign}
 
 
 def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> None:
@@ -95,7 +100,7 @@ def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> No
     try:
         s3 = server.client("s3")
         s3.create_bucket(Bucket="backups", CreateBucketConfiguration={"LocationConstraint": REGION})
-        for name in ("one-20200101-000000.tar", "other"):
+        for name in ("one-20200101-000000.tar", marker_of("one-20200101-000000.tar"), "other"):
             s3.put_object(Bucket="backups", Key=f"here/{name}", Body=b"")
         location = bucket.Location(
             url="s3://backups/here",
@@ -110,7 +115,8 @@ def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> No
         assert run("m1", *flags) == 0
         backup_file = run.admin.get(RECORD).json["data"]["file"]
         store = bucket.Bucket(location)
-        assert [store.url(name) for name in store.list_names()] == [backup_file, "s3://backups/here/other"]
+        name = backup_file.removeprefix("s3://backups/here/")
+        assert store.list_names() == [marker_of(name), name, "other"]
         downloaded = tmp_path / "back"
         store.get(backup_file.rpartition("/")[2], downloaded)
         with archive.open_backup(downloaded) as backup, entries.open_datastore(backup.data) as stored_entries:
