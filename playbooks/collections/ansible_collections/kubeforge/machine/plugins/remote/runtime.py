@@ -27,23 +27,23 @@ def _checksum(path: str) -> int:
     return total
 
 
-def _record_contents(folder: str) -> None:
-    paths = [f"{parent}/{name}" for parent, _, names in os.walk(folder) for name in names]
-    contents = {path[len(folder) + 1 :]: (os.path.getsize(path), _checksum(path)) for path in paths}
-    with open(f"{folder}/{CONTENTS}", "w") as file:
+def _record_contents(directory: str) -> None:
+    paths = [f"{parent}/{name}" for parent, _, names in os.walk(directory) for name in names]
+    contents = {path[len(directory) + 1 :]: (os.path.getsize(path), _checksum(path)) for path in paths}
+    with open(f"{directory}/{CONTENTS}", "w") as file:
         json.dump(contents, file)
 
 
-def find_damaged_file(folder: str, *, sizes_only: bool = False) -> str:
+def find_damaged_file(directory: str, *, sizes_only: bool = False) -> str:
     """Return a file of a tree that is missing or has changed, or an empty string."""
-    path = f"{folder}/{CONTENTS}"
+    path = f"{directory}/{CONTENTS}"
     if not os.path.exists(path):
         return ""
     try:
         with open(path) as file:
             contents = json.load(file)
         for name, (size, checksum) in contents.items():
-            path = f"{folder}/{name}"
+            path = f"{directory}/{name}"
             if os.path.getsize(path) != size or (not sizes_only and _checksum(path) != checksum):
                 return path
     except (OSError, ValueError):
