@@ -170,9 +170,9 @@ def main(names: Sequence[str]) -> int:
             print(f"== failures of make {result.suite.name}", *result.failure_lines(), sep="\n")
     print()
     for result in results:
-        print(f"{result.suite.name:24}{result}")
+        print(f"{result.suite.name:26}{result}")
     minutes, seconds = divmod(round(time.monotonic() - started), 60)
-    print(f"{'total':24}{minutes} min {seconds} s")
+    print(f"{'total':26}{minutes} min {seconds} s")
     return int(any(result.failed for result in results))
 
 
