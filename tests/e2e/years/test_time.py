@@ -1,17 +1,14 @@
-"""What time does to a cluster. It keeps a volume's data throughout. No test changes a clock."""
+"""Certificates that have expired, or were issued under a wrong clock."""
 
 import datetime
-import functools
 import shlex
 import time
 
 import pytest
-import yaml
 from cryptography import x509
 
-from tests.e2e.cluster import Cluster, container, copy_inventory, eventually, workload
+from tests.e2e.years.aged_cluster import control_plane, wait_until_healthy
 
-CA_SECONDS = 360
 #: Reissues all of a machine's leaf certificates as if this had happened the given number of days from now.
 REISSUE = """
 import datetime, pathlib, sys
@@ -33,44 +30,6 @@ for path in pathlib.Path("/var/lib/kubelet/pki").glob("*-current.pem"):
 """
 
 
-def read_volume(cluster):
-    return cluster.try_kubectl("exec", "data-0", "--", "sha256sum", "/data/file").stdout
-
-
-@pytest.fixture(scope="module", params=["single.yml", "local.yml"])
-def aged(request, tmp_path_factory):
-    """A cluster whose CAs expire soon, and the checksum of its volume."""
-    inventory = copy_inventory(request.param, name="e2e-years", network="10.83.17.0/24")
-    settings, groups = inventory["all"]["vars"]["kubeforge"], inventory["all"]["children"]
-    if "workers" in groups:
-        groups["workers"]["hosts"] = dict(list(groups["workers"]["hosts"].items())[:1])
-    lifetime = f"{CA_SECONDS}s"
-    settings["pki"] = {"ca_lifetime": lifetime, "leaf_lifetime": lifetime, "renew_before": "30s"}
-    cluster = Cluster(tmp_path_factory.mktemp("years"), "e2e-years", inventory)
-    try:
-        cluster.up()
-        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}
-        main = container("sleep", "infinity", volumeMounts=[{"name": "data", "mountPath": "/data"}])
-        templates = [{"metadata": {"name": "data"}, "spec": claim}]
-        stateful_set = workload("StatefulSet", "data", {"containers": [main]}, volumeClaimTemplates=templates)
-        cluster.apply(stateful_set, namespace="default")
-        cluster.kubectl("rollout", "status", "statefulset/data", "--timeout=120s", seconds=130)
-        cluster.kubectl("exec", "data-0", "--", "sh", "-c", "head -c 99999 /dev/urandom >/data/file; sync")
-        del settings["pki"]
-        cluster.inventory.write_text(yaml.safe_dump(inventory, sort_keys=False))
-        checksum = read_volume(cluster)
-        assert checksum
-        yield cluster, checksum
-    finally:
-        cluster.down()
-
-
-def wait_until_healthy(cluster, checksum):
-    status = functools.partial(cluster.kubeforge, "status", seconds=180, expect=None)
-    eventually(status, lambda result: result.returncode == 0, seconds=420, what="a healthy status")
-    eventually(lambda: read_volume(cluster), checksum.__eq__, seconds=120, what="the volume's checksum")
-
-
 def test_up_repairs_a_cluster_whose_cas_have_expired(aged):
     cluster, checksum = aged
     ca = x509.load_pem_x509_certificate((cluster.state / "pki/ca.crt").read_bytes())
@@ -85,9 +44,7 @@ def test_up_repairs_a_cluster_whose_cas_have_expired(aged):
 @pytest.mark.parametrize(("days", "seconds"), [(0, 1), (150, 86400)], ids=["expired", "from-the-future"])
 def test_control_plane_machines_recover_unattended_from_invalid_certificates(aged, days, seconds):
     cluster, checksum = aged
-    machines = list(
-        yaml.safe_load(cluster.inventory.read_text())["all"]["children"]["control_plane"]["hosts"]
-    )
+    machines = control_plane(cluster)
     for name in machines:
         cluster.on(name, f"/opt/kubeforge/venv/bin/python3 -I -c {shlex.quote(REISSUE)} {days} {seconds}")
     for name in machines:
