@@ -241,6 +241,10 @@ SECTIONS = (
             "dns.address": (
                 "The IP address of the pods' name server. Defaults to the tenth address of `service_cidr`."
             ),
+            "dns.port": (
+                "The [port of `cluster-dns`](services.md#port-53-of-the-nodes) on the control plane: "
+                "`10253` or `53`. New clusters default to `10253`."
+            ),
             "dns.upstream_servers": "The servers for external names, instead of those in `/etc/resolv.conf`.",
             "dns.stub_domains": "Domains that have their own servers: `{corp.example: [192.0.2.53]}`.",
             "dns.hosts": "Static names with their addresses: `{git.example: [192.0.2.7]}`.",

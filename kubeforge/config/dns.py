@@ -14,6 +14,8 @@ from kubeforge.config import families
 Problems = Iterator[tuple[tuple[str, ...], str]]
 #: The most that CoreDNS's `forward` plugin accepts.
 MAX_SERVERS = 15
+#: The ports on which cluster-dns can listen. Pods always send their queries to port 53 of its Service.
+STANDARD_PORT, OWN_PORT = 53, 10253
 
 
 class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,6 +26,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     provider: Literal["kubeforge", "coredns", "external"] = "kubeforge"
     address: families.Address | None = None
+    port: Literal[53, 10253] | None = None
     upstream_servers: tuple[str, ...] = ()
     stub_domains: dict[str, tuple[str, ...]] = {}
     hosts: dict[str, tuple[str, ...]] = {}
@@ -40,6 +43,8 @@ def validate_settings(settings: DnsSettings, services: families.Network, cluster
     """Yield each error with its keys below `dns`."""
     if settings.address in (services[0], services[min(1, services.num_addresses - 1)]):
         yield ("address",), f"{settings.address} is reserved in the Service CIDR; choose another address"
+    if settings.port and settings.provider != "kubeforge":
+        yield ("port",), f"has no effect with provider: {settings.provider}; remove it"
     if settings.provider == "external":
         for key in ("upstream_servers", "stub_domains", "hosts"):
             if getattr(settings, key):

@@ -77,7 +77,8 @@ _BASE_RULES = (
     _build_rule("control_plane", "control_plane", "tcp", f"{API}", "the API"),
     _build_rule("control_plane", "workers", "tcp", f"{API}", "the API"),
     *(
-        _build_rule("control_plane", source, protocol, f"{features.DNS_PORT}", "cluster DNS")
+        _build_rule("control_plane", source, protocol, f"{port}", "cluster DNS")
+        for port in features.DNS_PORTS
         for source in _NODE_ROLES
         for protocol in ("tcp", "udp")
     ),

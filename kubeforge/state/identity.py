@@ -30,6 +30,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     operator: str
     hardened: bool = False
     portable_containers: bool = False
+    own_dns_port: bool = False
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +64,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
 
     id: str = ""
     authorities: frozenset[str] = frozenset()
+    predates_dns_port: bool = False
 
 
 EMPTY_FINGERPRINT = Fingerprint()
@@ -96,6 +98,15 @@ def has_upstream_container_hashes(state: states.ClusterState) -> bool:
     return cluster is None or cluster.portable_containers
 
 
+def predates_dns_port(state: states.ClusterState) -> bool:
+    """Return whether the cluster was created when cluster DNS always listened on port 53.
+
+    It stays there until `dns.port` is set, because firewalls and nodes of earlier releases allow no other.
+    """
+    cluster = read(state)
+    return not (cluster.own_dns_port if cluster else state.is_new_cluster)
+
+
 def cluster_fingerprint(state: states.ClusterState) -> Fingerprint:
     cluster = read(state)
     certificates = [
@@ -104,6 +115,7 @@ def cluster_fingerprint(state: states.ClusterState) -> Fingerprint:
     return Fingerprint(
         id=cluster.id if cluster else "",
         authorities=frozenset(hashlib.sha256(path.read_bytes()).hexdigest() for path in certificates),
+        predates_dns_port=predates_dns_port(state),
     )
 
 
@@ -120,6 +132,7 @@ def ensure_cluster_identity(
             operator=current_administrator(),
             hardened=state.is_new_cluster,
             portable_containers=state.is_new_cluster,
+            own_dns_port=state.is_new_cluster,
         )
         states.write_atomic(
             state.identity_file, msgspec.json.format(msgspec.json.encode(existing_identity)) + b"\n"

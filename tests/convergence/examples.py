@@ -105,6 +105,7 @@ FEATURES = {
     ),
     "dns": Feature(
         {
+            "dns.port": 53,
             "dns.upstream_servers": [HOST],
             "dns.stub_domains": {"corp.example": [HOST]},
             "dns.hosts": {"git.example": ["192.0.2.7"]},

@@ -125,7 +125,7 @@ def test_pod_volume_path_and_disk_metrics_suit_velero_and_dashboards(
 
 def test_cluster_dns_exposes_coredns_metrics(cluster: Cluster, namespace: str) -> None:
     # Earlier tests restart the server, and its series of cache hits appears with the first one.
-    lookup = f"nslookup -type=a kubernetes.default.svc.cluster.local. {cluster.addresses['cp1']}"
+    lookup = f"nslookup -type=a kubernetes.default.svc.cluster.local. {cluster.addresses['cp1']}:10253"
     run_in_privileged_pod(cluster, namespace, f"{lookup} && {lookup}", mounts={})
     metrics = cluster.on("cp1", "curl -fsS http://127.0.0.1:10262/metrics")
     for name in ("coredns_dns_request_duration_seconds_bucket", "coredns_cache_hits_total"):

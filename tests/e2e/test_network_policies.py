@@ -112,6 +112,18 @@ def test_network_policy_isolates_new_pod_from_startup(cluster: Cluster, namespac
             )
 
 
+def test_pod_with_host_port_53_leaves_cluster_dns_alone(cluster: Cluster, namespace: str) -> None:
+    blocker = idle_pod("blocker", nodeName="cp1")
+    blocker["spec"]["containers"][0]["ports"] = [{"containerPort": 53, "hostPort": 53, "protocol": "UDP"}]
+    cluster.apply(blocker, idle_pod("client", nodeName="w1"), namespace=namespace)
+    for name in ("blocker", "client"):
+        cluster.wait(f"pod/{name}", condition="condition=Ready", namespace=namespace)
+    lookup = ("nslookup", "-type=a", "kubernetes.default.svc.cluster.local.")
+    assert "Name:" in cluster.kubectl("-n", namespace, "exec", "client", "--", *lookup)
+    slices = cluster.get("endpointslice", "kube-dns-cp1", namespace="kube-system")
+    assert {port["port"] for port in slices["ports"]} == {10253}
+
+
 def test_dns_only_egress_policy_allows_dns_and_blocks_other_traffic(cluster: Cluster, namespace: str) -> None:
     dns = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}}
     rule = {"to": [dns], "ports": [{"port": 53, "protocol": "UDP"}]}

@@ -26,11 +26,24 @@ class Traffic(msgspec.Struct, frozen=True):
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """A port that a unit binds. An empty address means all of the machine's addresses."""
+    """A port that a unit binds. An empty address means all of the machine's addresses.
+
+    `remedy` says how to move the unit to another port.
+    """
 
     port: int
     unit: str
     address: str = ""
+    protocol: Literal["tcp", "udp"] = "tcp"
+    remedy: str = ""
+
+
+def loopback_binding(inventory: model.Inventory, component: str, port: int, unit: str = "") -> list[Binding]:
+    """Return a component's port for health checks and metrics, unless its flags may have moved it."""
+    flags = inventory.settings.component_flags.get(component, {})
+    if any(word in flag for flag in flags for word in ("healthz", "metrics", "config")):
+        return []
+    return [Binding(port, f"{unit or component}.service", "127.0.0.1")]
 
 
 class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

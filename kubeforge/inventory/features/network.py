@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kubeforge.config import bgp, gateway, network_plugins
+from kubeforge.config import bgp, gateway, monitoring, network_plugins
 from kubeforge.inventory import clouds, model
 from kubeforge.inventory.features.description import (
     MACHINES,
@@ -13,6 +13,7 @@ from kubeforge.inventory.features.description import (
     Cleanup,
     Feature,
     Traffic,
+    loopback_binding,
 )
 
 PROXY_HEALTH_PORT = 10256
@@ -138,6 +139,19 @@ def _proxy_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
             yield Traffic("Services", MACHINES_AND_PODS, ("all",), destination=network)
 
 
+def _proxy_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
+    yield Binding(PROXY_HEALTH_PORT, "kube-proxy.service")
+    if "metricsBindAddress" not in inventory.settings.proxy_config:
+        yield from loopback_binding(inventory, "kube-proxy", monitoring.RELAYED_PORTS["kube-proxy"])
+
+
+def _gateway_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
+    for port in gateway.PORTS:
+        yield Binding(port, "gateway-haproxy.service")
+    for unit in ("gateway", "gateway-haproxy"):
+        yield from loopback_binding(inventory, "gateway", monitoring.RELAYED_PORTS[unit], unit)
+
+
 def _gateway_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
     ports = [*gateway.PORTS, *([inventory.settings.node_port_range] if inventory.cloud_provider else [])]
     yield Traffic("gateway", MACHINES_AND_PODS, tuple(f"tcp {port}" for port in ports), public=True)
@@ -219,7 +233,7 @@ SERVICES = (
         units=("kube-proxy",),
         stops="after_addons",
         traffic=_proxy_traffic,
-        bindings=lambda inventory, machine: [Binding(PROXY_HEALTH_PORT, "kube-proxy.service")],
+        bindings=_proxy_bindings,
         cleanup=Cleanup(
             files=("/etc/kubernetes/kube-proxy.conf", "/etc/kubernetes/kube-proxy.yaml"),
             command=("/opt/kubeforge/venv/bin/kube-proxy", "--cleanup"),
@@ -244,6 +258,9 @@ SERVICES = (
         ),
         role="kube_network",
         units=("kube-network",),
+        bindings=lambda inventory, machine: loopback_binding(
+            inventory, "kube-network", monitoring.RELAYED_PORTS["kube-network"]
+        ),
         stops="with_roles",
         cleanup=Cleanup(
             files=("/etc/kubernetes/kube-network.conf", "/etc/tmpfiles.d/kubeforge-network.conf"),
@@ -300,7 +317,7 @@ GATEWAY = Feature(
     role="gateway",
     units=("gateway", "gateway-haproxy"),
     traffic=_gateway_traffic,
-    bindings=lambda inventory, machine: [Binding(port, "gateway-haproxy.service") for port in gateway.PORTS],
+    bindings=_gateway_bindings,
     cleanup=Cleanup(
         files=("/etc/kubernetes/gateway.conf",),
         paths=("/var/lib/gateway",),

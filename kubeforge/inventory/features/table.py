@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from kubeforge.config import monitoring, node_storage
-from kubeforge.inventory import api_listeners, model, upstream
+from kubeforge.config import dns, monitoring, node_storage
+from kubeforge.inventory import api_listeners, dns_port, model, upstream
 from kubeforge.inventory.features import network
 from kubeforge.inventory.features.description import (
     MACHINES,
@@ -14,9 +14,12 @@ from kubeforge.inventory.features.description import (
     Cleanup,
     Feature,
     Traffic,
+    loopback_binding,
 )
 
-API_PORT, DNS_PORT, KUBELET_PORT, NODE_EXPORTER_PORT = 6443, 53, 10250, 9100
+API_PORT, DNS_PORT, KUBELET_PORT, NODE_EXPORTER_PORT = 6443, dns.OWN_PORT, 10250, 9100
+DNS_PORTS = (dns.STANDARD_PORT, DNS_PORT)
+"""Firewalls open both, so that `dns.port` can change, and be rolled back, while DNS keeps working."""
 ETCD_PORTS, CONTROLLER_PORTS = "2379-2380", "10257-10259"
 
 
@@ -35,7 +38,35 @@ def _on_control_plane_if(
 
 
 def _binds_metrics_port(unit: str) -> Callable[[model.Inventory, model.Machine], list[Binding]]:
-    return lambda inventory, machine: [Binding(monitoring.DIRECT_PORTS[unit], f"{unit}.service")]
+    def bindings(inventory: model.Inventory, machine: model.Machine) -> list[Binding]:
+        flag = str(inventory.settings.component_flags.get(unit, {}).get("secure-port", ""))
+        return [Binding(int(flag) if flag.isdecimal() else monitoring.DIRECT_PORTS[unit], f"{unit}.service")]
+
+    return bindings
+
+
+def _binds_loopback_port(unit: str) -> Callable[[model.Inventory, model.Machine], list[Binding]]:
+    return lambda inventory, machine: loopback_binding(inventory, unit, monitoring.RELAYED_PORTS[unit])
+
+
+def _dns_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
+    ports = dict.fromkeys((*DNS_PORTS, dns_port.choose(inventory, predates_setting=False)))
+    protocols = tuple(f"{protocol} {port}" for port in ports for protocol in ("udp", "tcp"))
+    yield Traffic("cluster DNS", MACHINES_AND_PODS, protocols)
+
+
+def _dns_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
+    port = dns_port.choose(inventory, predates_setting=inventory.predates_dns_port)
+    remedy = f"set dns.port: {dns.OWN_PORT}" if port == dns.STANDARD_PORT else ""
+    yield Binding(port, "cluster-dns.service", machine.address, "tcp", remedy)
+    yield Binding(port, "cluster-dns.service", machine.address, "udp", remedy)
+    yield from _binds_loopback_port("cluster-dns")(inventory, machine)
+
+
+def _kubelet_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
+    yield Binding(KUBELET_PORT, "kubelet.service")
+    if not any("healthz" in name for name in (*machine.kubelet.config, *machine.kubelet.flags)):
+        yield from loopback_binding(inventory, "kubelet", 10248)
 
 
 def _api_server_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
@@ -81,6 +112,7 @@ _CONTROL_PLANE = (
             Binding(2379, "etcd.service", "127.0.0.1"),
             Binding(2379, "etcd.service", machine.address),
             Binding(2380, "etcd.service", machine.address),
+            *loopback_binding(inventory, "etcd", monitoring.RELAYED_PORTS["kube-etcd"]),
         ],
         removable=False,
     ),
@@ -152,6 +184,9 @@ _CONTROL_PLANE = (
         ),
         role="kube_controller_manager",
         units=(monitoring.COMPANION,),
+        bindings=lambda inventory, machine: loopback_binding(
+            inventory, monitoring.COMPANION, monitoring.COMPANION_PORT
+        ),
         stops="with_roles",
     ),
     Feature(
@@ -159,9 +194,8 @@ _CONTROL_PLANE = (
         runs=_on_control_plane_if(lambda inventory: inventory.settings.dns.provider == "kubeforge"),
         role="cluster_dns",
         units=("cluster-dns",),
-        traffic=lambda inventory: [
-            Traffic("cluster DNS", MACHINES_AND_PODS, (f"udp {DNS_PORT}", f"tcp {DNS_PORT}"))
-        ],
+        traffic=_dns_traffic,
+        bindings=_dns_bindings,
         templates=("40-dns.yaml.j2", "41-coredns.yaml.j2"),
         cleanup=Cleanup(files=("/etc/kubernetes/cluster-dns.conf",), user="cluster-dns"),
     ),
@@ -173,6 +207,7 @@ _CONTROL_PLANE = (
         traffic=lambda inventory: [
             Traffic("metrics API", MACHINES_AND_PODS, (f"tcp {monitoring.DIRECT_PORTS['metrics-server']}",))
         ],
+        bindings=_binds_metrics_port("metrics-server"),
         templates=("70-metrics.yaml.j2",),
         cleanup=Cleanup(
             files=("/etc/kubernetes/metrics-server.conf", "/etc/kubernetes/pki/metrics-server.key"),
@@ -219,7 +254,7 @@ _NODES = (
         role="kubelet",
         units=("kubelet",),
         traffic=lambda inventory: [Traffic("kubelet", MACHINES_AND_PODS, (f"tcp {KUBELET_PORT}",))],
-        bindings=lambda inventory, machine: [Binding(KUBELET_PORT, "kubelet.service")],
+        bindings=_kubelet_bindings,
         removable=False,
     ),
     Feature(
@@ -239,6 +274,7 @@ _NODES = (
         ),
         role="node_storage",
         units=("node-storage",),
+        bindings=_binds_loopback_port("node-storage"),
         templates=("64-group-snapshots.yaml.j2", "64-snapshots.yaml.j2", "65-node-storage.yaml.j2"),
         cleanup=Cleanup(
             files=("/etc/kubernetes/node-storage.conf",),
@@ -275,6 +311,7 @@ _NODES = (
         runs=lambda inventory, machine: machine.is_node and bool(inventory.settings.logs.store),
         role="log_shipper",
         units=("log-shipper",),
+        bindings=_binds_loopback_port("log-shipper"),
         cleanup=Cleanup(
             files=("/etc/kubernetes/log-shipper.json", "/etc/kubernetes/log-shipper.conf"),
             paths=("/var/log/log-shipper",),

@@ -9,6 +9,7 @@ import typing
 import uuid
 from typing import Any
 
+from kubeforge.config import dns
 from kubeforge.pulumi import firewall
 
 #: Our rules start here. The cloud controller's start at 500, and a final rule denies everything else.
@@ -34,13 +35,17 @@ _METRICS = tuple(
         (9100, 10257, 10269), ("control_plane", "workers"), ("control_plane", "workers", "nodes_from")
     )
 )
+_DNS_PRIORITY = 480
+_DNS = tuple(itertools.product((dns.OWN_PORT,), ("tcp", "udp"), ("control_plane", "workers", "nodes_from")))
 
 
 def rule_priority(rule: firewall.Rule) -> int:
-    """Return a rule's priority, from 100 to 477. It is independent of other rules, so none collide."""
+    """Return a rule's priority, from 100 to 485. It is independent of other rules, so none collide."""
     port = rule.default_port or rule.first
     if (key := (port, rule.to, rule.source)) in _METRICS:
         return _METRICS_PRIORITY + _METRICS.index(key)
+    if (dns_key := (port, rule.protocol, rule.source)) in _DNS:
+        return _DNS_PRIORITY + _DNS.index(dns_key)
     roles, peers = typing.get_args(firewall.Role), typing.get_args(firewall.Peer)
     # Newer peers come after all others, so that the priorities in existing clusters do not change.
     if rule.source in peers[:_FIRST_PEERS]:

@@ -27,6 +27,7 @@ from kubeforge.config import local_machines as sizes
 from kubeforge.inventory import (
     api_listeners,
     connection,
+    dns_port,
     hybrid,
     labels_and_taints,
     model,
@@ -152,6 +153,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **({"kubeforge_node_cidr_mask_size_ipv6": settings.node_cidr_mask_size_ipv6} if is_dual else {}),
         "kubeforge_service_cidr": str(settings.service_cidr),
         "kubeforge_dns_address": str(inventory.dns_service_ip),
+        "kubeforge_dns_port": dns_port.choose(inventory, predates_setting=identity.predates_dns_port(state)),
         **_dns_variables(settings),
         "kubeforge_node_port_range": settings.node_port_range,
         "kubeforge_api_host": inventory.api_host,

@@ -120,14 +120,16 @@ elif ! systemd-detect-virt --quiet --container && [ ! -d /sys/module/nf_tables ]
   ! grep -qw nf_tables_newtable /proc/kallsyms && ! modprobe --quiet --dry-run nf_tables; then
   echo "nftables_error=there is no module nf_tables for kernel $(uname -r)"
 fi 2>/dev/null
-$as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
+{ $as ss -Hltnp | sed 's/^/port /'
+  $as ss -Hlunp '( sport = :53 or sport = :10253 )' | sed 's/^/udp_port /'
+} 2>/dev/null | while read -r key _ _ _ local _ users; do
   pid= name= unit=
   case $users in *pid=*) pid=${users##*pid=}; pid=${pid%%[!0-9]*} ;; esac
   case $users in *'(("'*) name=${users#*'(("'}; name=${name%%'"'*} ;; esac
   [ -n "$pid" ] && for unit in $($as grep -o '[^/]*\.service' "/proc/$pid/cgroup" 2>/dev/null); do :; done
   # Skip a process that has exited in the meantime.
   [ -n "$pid" ] && [ ! -e "/proc/$pid" ] && continue
-  echo "port=$local ${unit:--} ${name:--}"
+  echo "$key=$local ${unit:--} ${name:--}"
 done
 """
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
@@ -143,12 +145,13 @@ def program_checks(paths: Iterable[str]) -> str:
 
 
 class Listener(msgspec.Struct, frozen=True):
-    """A listening TCP socket. `unit` is its systemd unit, or "" when it has none."""
+    """A listening TCP socket, or a UDP socket on a DNS port. `unit` is its systemd unit, if it has one."""
 
     port: int
     unit: str
     process: str
     address: str = ""
+    protocol: str = "tcp"
 
 
 class FoundFile(msgspec.Struct, frozen=True):
@@ -253,13 +256,14 @@ def parse(text: str) -> Facts:
         key, separator, value = line.partition("=")
         if not separator:
             continue
-        if key == "port":
+        if key in ("port", "udp_port"):
             local_address, unit, process = (*value.split(" ", 2), "-", "-")[:3]
             host, _, port = local_address.rpartition(":")
             if re.fullmatch(r"[0-9]{1,5}", port):
                 # ss prints 127.0.0.53%lo:53, [::1]:53 and [::ffff:127.0.0.1]:53.
                 address = host.partition("%")[0].strip("[]").removeprefix("::ffff:")
-                listeners.append(Listener(int(port), "" if unit == "-" else unit, process, address))
+                protocol = "tcp" if key == "port" else "udp"
+                listeners.append(Listener(int(port), "" if unit == "-" else unit, process, address, protocol))
             continue
         software, _, path = value.partition(" ")
         if key in files:

@@ -1,4 +1,4 @@
-"""Decides which TCP addresses a machine's services bind, and which existing listeners are in their way."""
+"""Decides which addresses a machine's services bind, and which existing listeners are in their way."""
 
 from __future__ import annotations
 
@@ -23,7 +23,11 @@ def describe_port_conflicts(desired: Iterable[Binding], listeners: Iterable[fact
     """Describe each listener that holds an address which one of our units needs."""
     desired = tuple(desired)
     for listener in listeners:
-        port_bindings = [binding for binding in desired if binding.port == listener.port]
+        port_bindings = [
+            binding
+            for binding in desired
+            if (binding.port, binding.protocol) == (listener.port, listener.protocol)
+        ]
         # A unit that belongs on this port moves to its new address when it is restarted.
         if any(binding.unit == listener.unit for binding in port_bindings):
             continue
@@ -35,9 +39,10 @@ def describe_port_conflicts(desired: Iterable[Binding], listeners: Iterable[fact
             location = (
                 "" if listener.address in _ALL_ADDRESSES else f" on {families.bracket_ipv6(listener.address)}"
             )
+            remedy = f", or {conflicting_binding.remedy}" if conflicting_binding.remedy else ""
             yield (
                 f"port {listener.port}{location} is in use by {listener.unit or listener.process}, and "
-                f"{conflicting_binding.unit} needs it; stop that program"
+                f"{conflicting_binding.unit} needs it; stop that program{remedy}"
             )
 
 

@@ -60,6 +60,7 @@ def run(
     if not unreachable_errors:
         check_first(facts_by_name)
     problems = [str(error) for error in sorted(unreachable_errors, key=lambda error: error.machine)]
+    inventory = msgspec.structs.replace(inventory, predates_dns_port=fingerprint.predates_dns_port)
     problems += checks.problems(inventory, checked_facts, fingerprint)
     problems += second_addresses.find_problems(inventory, facts_by_name, recorded or {})
     # Only the control plane knows the cluster's settings, also in a run that does not change it.

@@ -15,6 +15,10 @@ argument_specs:
         description: The address to listen on.
         type: str
         required: true
+      cluster_dns_port:
+        description: The port to listen on, for UDP and TCP.
+        type: int
+        default: 53
       cluster_dns_cluster_domain:
         description: The cluster domain.
         type: str

@@ -4,6 +4,7 @@ __cluster_dns_flags:
   kubeconfig: "{{ __cluster_dns_kubeconfig }}"
   hostname-override: "{{ cluster_dns_node_name }}"
   bind-address: "{{ cluster_dns_address }}"
+  port: "{{ none if cluster_dns_port | int == 53 else cluster_dns_port }}"
   cluster-domain: "{{ cluster_dns_cluster_domain }}"
   cluster-dns: "{{ cluster_dns_service_address }}"
   cluster-cidr: "{{ cluster_dns_cluster_cidr }}"

@@ -116,6 +116,34 @@ def test_egress_rule_for_dns_pods_also_allows_cluster_dns_nodes(policies: Policy
     policies.assert_allowed_targets("pod-b", {"pod-b"}, 8081)
 
 
+@pytest.mark.parametrize(
+    ("rule", "is_allowed"),
+    [
+        pytest.param({"ports": [{"port": 53}]}, True, id="any-peer"),
+        pytest.param({"ports": [{"port": 1, "endPort": 1023}]}, True, id="range"),
+        pytest.param({"to": [{"namespaceSelector": {}}], "ports": [{"port": 53}]}, True, id="dns-pods"),
+        pytest.param({"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}], "ports": [{"port": 53}]}, True, id="block"),
+        pytest.param({"to": [{"podSelector": {}}], "ports": [{"port": 53}]}, False, id="other-pods"),
+        pytest.param({"ports": [{"port": 53, "protocol": "UDP"}]}, False, id="other-protocol"),
+        pytest.param({"ports": [{"port": 54}]}, False, id="other-port"),
+    ],
+)
+def test_egress_rule_for_port_53_allows_cluster_dns_on_its_own_port(
+    policies: PolicyNode, rule: dict, is_allowed: bool
+) -> None:
+    slices = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices"
+    item = {
+        "metadata": {"generateName": "kube-dns-", "labels": {"kubernetes.io/service-name": "kube-dns"}},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": [OUTSIDE["internet"]]}],
+        "ports": [{"name": "dns-tcp", "port": 8080, "protocol": "TCP"}],
+    }
+    policies.post(slices, item)
+    policies.apply_policy(podSelector=label_selector(app="b"), policyTypes=["Egress"], egress=[rule])
+    policies.assert_allowed_targets("pod-b", {"pod-b", "internet"} if is_allowed else {"pod-b"}, 8080)
+    policies.assert_allowed_targets("pod-b", {"pod-b"}, 8081)
+
+
 def test_established_connection_survives_new_deny_policy(policies: PolicyNode) -> None:
     def connect() -> socket.socket:
         sock = socket.create_connection((PODS["pod-b"][0], 8080), timeout=2)

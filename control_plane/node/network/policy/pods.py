@@ -29,6 +29,7 @@ from control_plane.node.network.policy.policies import (
     DIRECTIONS,
     DNS_LABELS,
     DNS_NAMESPACE,
+    DNS_PORTS,
     NamedPort,
     Policies,
     Policy,
@@ -143,7 +144,7 @@ def dns_server_ruleset(
     policies: Policies,
     cluster: Sequence[Family] = (families.IPV4,),
 ) -> Ruleset:
-    """Adds the machines that serve cluster DNS to the sets of the policies that select DNS pods."""
+    """Adds the machines that serve cluster DNS to the sets of policies that select DNS pods or port 53."""
     elements: dict[str, dict[str, str]] = {}
     selecting_policies = [
         selection
@@ -158,11 +159,12 @@ def dns_server_ruleset(
         for selection in selecting_policies:
             name = selection.dns_set_name + family.suffix
             elements.setdefault(name, {})[f"{address} . {protocol} . {port_number}"] = ""
-        named_port = NamedPort(protocol, port.get("name") or "")
-        if named_port in policies.named_ports:
-            elements.setdefault(named_port.nft_set_name + family.suffix, {})[f"{address} . {port_number}"] = (
-                ""
-            )
+        named_ports = [NamedPort(protocol, port.get("name") or "")]
+        if port.get("name") in ("dns", "dns-tcp") and protocol in DNS_PORTS:
+            named_ports.append(DNS_PORTS[protocol])
+        for named_port in policies.named_ports.intersection(named_ports):
+            name = named_port.nft_set_name + family.suffix
+            elements.setdefault(name, {})[f"{address} . {port_number}"] = ""
     return Ruleset(elements=elements)
 
 

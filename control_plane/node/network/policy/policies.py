@@ -28,6 +28,8 @@ DIRECTIONS = (INGRESS, EGRESS)
 #: Policies allow DNS by selecting its pods, but our cluster DNS runs on the hosts. Its endpoints therefore
 #: count as pods with these labels, on the DNS Service's ports only.
 DNS_NAMESPACE, DNS_SERVICE, DNS_LABELS = "kube-system", "kube-dns", {"k8s-app": "kube-dns"}
+#: Policies also name this port, whereas our cluster DNS may listen on another one.
+_DNS_PORT: Final = 53
 #: For each direction: the field with the rules, the field with the peers, and the peer's address in nftables.
 _FIELDS: Final = {INGRESS: ("ingress", "from", "saddr"), EGRESS: ("egress", "to", "daddr")}
 
@@ -69,6 +71,11 @@ class NamedPort(msgspec.Struct, frozen=True):
         return f"port-{self.protocol}-{self.name}"
 
 
+#: The endpoints of cluster DNS by protocol, which an egress rule for port 53 allows on whichever port they
+#: have. No container port has such a name.
+DNS_PORTS: Final = {protocol: NamedPort(protocol, str(_DNS_PORT)) for protocol in ("tcp", "udp")}
+
+
 class Policy(msgspec.Struct, frozen=True):
     """A compiled policy. ``chains`` names the chain of allow rules for each isolated direction."""
 
@@ -105,12 +112,14 @@ class _ResourceUsage:
         self.families = cluster
         self.pod_selections: set[PodSelection] = set()
         self.named_ports: set[NamedPort] = set()
+        self.dns_ports: set[NamedPort] = set()
         self.rule_count = 0
         self.rule_bytes = 0
 
     def add(self, other: _ResourceUsage) -> None:
         self.pod_selections |= other.pod_selections
         self.named_ports |= other.named_ports
+        self.dns_ports |= other.dns_ports
         self.rule_count += other.rule_count
         self.rule_bytes += other.rule_bytes
 
@@ -173,14 +182,14 @@ def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (fam
             if selection.can_select_dns_pods:
                 set_type = f"type {ip_family.address} . inet_proto . inet_service;"
                 set_declarations[selection.dns_set_name + ip_family.suffix] = set_type
-        for port in usage.named_ports:
+        for port in usage.named_ports | usage.dns_ports:
             set_declarations[port.nft_set_name + ip_family.suffix] = (
                 f"type {ip_family.address} . inet_service;"
             )
     return Policies(
         by_namespace,
         frozenset(usage.pod_selections),
-        frozenset(usage.named_ports),
+        frozenset(usage.named_ports | usage.dns_ports),
         Ruleset(chains, set_declarations),
         rejected_policies,
         peers,
@@ -243,6 +252,26 @@ def _peer_and_port_matches(
         usage.rule_bytes += sum(len(text) for _, text in peers) * len(ports)
         usage.rule_bytes += sum(len(text) for _, text in ports) * len(peers)
         yield peers, ports
+        # These do not count towards the limits, so that a policy which earlier releases accepted still fits.
+        if direction == EGRESS and (dns_ports := _allowed_dns_ports(rule.get("ports") or ())):
+            usage.dns_ports.update(dns_ports)
+            yield peers, [match for port in dns_ports for match in _named_port_matches(port, usage.families)]
+
+
+def _allowed_dns_ports(ports: Sequence[Mapping[str, Any]]) -> list[NamedPort]:
+    protocols = {
+        (item.get("protocol") or "TCP").lower()
+        for item in ports
+        if isinstance(port := item.get("port"), int) and port <= _DNS_PORT <= (item.get("endPort") or port)
+    }
+    return [port for protocol, port in DNS_PORTS.items() if protocol in protocols]
+
+
+def _named_port_matches(port: NamedPort, cluster: Sequence[Family]) -> list[Match]:
+    return [
+        (family, f"{family.name} daddr . {port.protocol} dport @{port.nft_set_name}{family.suffix}")
+        for family in cluster
+    ]
 
 
 def _peer_list_matches(
@@ -322,10 +351,7 @@ def _port_matches(ports: Sequence[Mapping[str, Any]], usage: _ResourceUsage) -> 
         elif isinstance(port, str):
             named_port = NamedPort(protocol, port)
             usage.named_ports.add(named_port)
-            matches.extend(
-                (family, f"{family.name} daddr . {protocol} dport @{named_port.nft_set_name}{family.suffix}")
-                for family in usage.families
-            )
+            matches.extend(_named_port_matches(named_port, usage.families))
         else:
             ranges.setdefault(protocol, []).append((port, item.get("endPort") or port))
     matches.extend(

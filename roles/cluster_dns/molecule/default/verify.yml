@@ -5,7 +5,7 @@
   vars:
     resolve: >-
       /opt/kubeforge/venv/bin/python3 -I -c "import sys, dns.resolver; r = dns.resolver.Resolver(configure=False);
-      r.nameservers = ['{{ kubeforge_address }}']; print(*r.resolve(sys.argv[1], 'A'))"
+      r.nameservers = ['{{ kubeforge_address }}']; r.port = {{ kubeforge_dns_port }}; print(*r.resolve(sys.argv[1], 'A'))"
   tasks:
     - name: Apply the objects that give the service its permissions
       ansible.builtin.command:

@@ -77,7 +77,7 @@ def test_external_workers_reach_control_plane_dns_api_and_overlay_ports() -> Non
     settings = cloud.CloudSettings(region=REGION, access=access)
     assert rule_descriptions(settings, "workers") >= {"workers udp 8472", "nodes_from udp 8472"}
     allowed = {line for line in rule_descriptions(settings, "control_plane") if line.startswith("nodes_from")}
-    ports = ("tcp 53", "udp 53", "tcp 6443", "udp 8472")
+    ports = ("tcp 53", "udp 53", "tcp 10253", "udp 10253", "tcp 6443", "udp 8472")
     assert allowed == {f"nodes_from {port}" for port in ports}
 
 

@@ -27,7 +27,7 @@ def test_firewall_opens_the_api_to_everyone_only_on_the_load_balancer():
 
 
 def test_firewall_lets_pods_reach_neither_etcd_nor_unlisted_ports():
-    assert open_ports("cp1", "pods") - open_ports("cp1") == {"6443", "53", "4443", "10250"}
+    assert open_ports("cp1", "pods") - open_ports("cp1") == {"6443", "53", "10253", "4443", "10250"}
     assert open_ports("cp1", "control") == {"2379-2380"}
 
 

@@ -1,0 +1,19 @@
+"""Decides on which port of the control-plane machines cluster-dns listens."""
+
+from __future__ import annotations
+
+from kubeforge.config import dns, network_plugins
+from kubeforge.inventory import model
+
+
+def choose(inventory: model.Inventory, *, predates_setting: bool) -> int:
+    """Return the port. `predates_setting` says that the cluster was created before `dns.port` existed."""
+    settings = inventory.settings
+    flag = str(settings.component_flags.get("cluster-dns", {}).get("port", ""))
+    if port := int(flag) if flag.isdecimal() else settings.dns.port:
+        return port
+    # Only kube-network applies a NetworkPolicy for port 53 to another port.
+    has_other_policy_engine = settings.network.plugin == "none" or (
+        network_plugins.needs_dns_pods(settings) and not inventory.prefers_dns_pods
+    )
+    return dns.STANDARD_PORT if predates_setting or has_other_policy_engine else dns.OWN_PORT

@@ -1,0 +1,83 @@
+"""The port of cluster-dns, and the preflight checks of the ports that our services need."""
+
+from __future__ import annotations
+
+import datetime
+from pathlib import Path
+
+import msgspec
+import pytest
+import yaml
+
+from kubeforge.inventory import dns_port, load, model
+from kubeforge.stages.converge import variables
+from kubeforge.stages.preflight import facts, port_conflicts
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+
+def inventory_with(directory: Path, **settings: object) -> model.Inventory:
+    hosts = {"control_plane": {"hosts": {"cp1": {"ansible_host": "10.0.0.11"}}}}
+    path = directory / "inventory.yml"
+    path.write_text(
+        yaml.safe_dump({"all": {"vars": {"kubeforge": {"name": "c", **settings}}, "children": hosts}})
+    )
+    return load.load(path)
+
+
+def conflicts(inventory: model.Inventory, output: str) -> list[str]:
+    bindings = port_conflicts.required_bindings(inventory, inventory.machines[0])
+    return list(port_conflicts.describe_port_conflicts(bindings, facts.parse(output).listeners))
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_old", "port"),
+    [
+        pytest.param({}, False, 10253, id="new"),
+        pytest.param({}, True, 53, id="old"),
+        pytest.param({"dns": {"port": 10253}}, True, 10253, id="moved"),
+        pytest.param({"dns": {"port": 53}}, False, 53, id="moved-back"),
+        pytest.param({"component_flags": {"cluster-dns": {"port": "1053"}}}, True, 1053, id="flag"),
+        pytest.param({"network": {"plugin": "none"}}, False, 53, id="unknown-plugin"),
+    ],
+)
+def test_dns_leaves_port_53_only_where_that_is_safe(
+    tmp_path: Path, settings, is_old: bool, port: int
+) -> None:
+    assert dns_port.choose(inventory_with(tmp_path, **settings), predates_setting=is_old) == port
+
+
+def test_upgrade_keeps_the_dns_port_that_a_cluster_was_created_with(tmp_path: Path) -> None:
+    inventory, state = inventory_with(tmp_path), states.ClusterState(tmp_path / "state")
+    state.root.mkdir()
+    identity.ensure_cluster_identity(state, "c", datetime.datetime.now(datetime.UTC))
+    assert variables.cluster_variables(inventory, state)["kubeforge_dns_port"] == 10253
+    state.identity_file.write_text('{"id": "1", "name": "c", "created": "", "operator": ""}')
+    assert variables.cluster_variables(inventory, state)["kubeforge_dns_port"] == 53
+
+
+@pytest.mark.parametrize(
+    "socket",
+    [
+        *("port=0.0.0.0:10253", "udp_port=10.0.0.11:10253", "port=[::]:4443"),
+        *(f"port=127.0.0.1:{port}" for port in (10248, 10249, 10261, 10262, 10263)),
+    ],
+)
+def test_preflight_reports_a_program_on_a_port_of_our_services(tmp_path: Path, socket: str) -> None:
+    (problem,) = conflicts(inventory_with(tmp_path), f"{socket} other.service other")
+    assert "is in use by other.service" in problem
+
+
+def test_dnsmasq_conflicts_only_with_cluster_dns_on_port_53(tmp_path: Path) -> None:
+    inventory, dnsmasq = inventory_with(tmp_path), "udp_port=0.0.0.0:53 dnsmasq.service dnsmasq"
+    assert conflicts(inventory, dnsmasq) == []
+    old = msgspec.structs.replace(inventory, predates_dns_port=True)
+    assert conflicts(old, dnsmasq)[0].endswith("stop that program, or set dns.port: 10253")
+    assert conflicts(old, "udp_port=127.0.0.53%lo:53 systemd-resolved.service systemd-resolve") == []
+
+
+def test_preflight_follows_flags_that_move_a_port(tmp_path: Path) -> None:
+    flags = {"metrics-server": {"secure-port": "4444"}, "kubelet": {"healthz-port": "0"}}
+    inventory = inventory_with(tmp_path, component_flags=flags)
+    assert conflicts(inventory, "port=*:4443 - other\nport=*:10248 - other") == []
+    assert conflicts(inventory, "port=*:4444 - other")
