@@ -645,6 +645,8 @@ SECTIONS = (
             "cloud.api_load_balancer": (
                 "Puts the API behind the load balancer of the `cloud`, or behind `haproxy` machines."
             ),
+            "cloud.bastion_size": "The bastion's x86-64 machine size. Defaults to a small one.",
+            "cloud.haproxy_size": "The x86-64 size of the `haproxy` machines. Defaults to a small one.",
             "cloud.access.mode": "[How you reach the machines](cloud.md#ssh-access).",
             "cloud.access.ssh_from": "The networks that may connect to SSH.",
             "cloud.access.api_from": "The networks that may connect to the API.",
@@ -654,7 +656,10 @@ SECTIONS = (
             ),
             "cloud.dns.name": "A DNS name for the API. Defaults to the load balancer's own name.",
             "cloud.dns.zone": "The cloud's ID of the existing DNS zone for that name.",
-            "cloud.image": "The cloud's ID of the machine image. Defaults to the official Debian image.",
+            "cloud.image": (
+                "The cloud's ID of the image for machines with the control plane's architecture. Defaults to "
+                "the official Debian image."
+            ),
             "cloud.debian_release": (
                 "The release of the Debian image for new machines. By default, a new cluster gets `13`, and "
                 "one that was created with `12` keeps it."
@@ -672,7 +677,7 @@ SECTIONS = (
             "architecture": "The CPU architecture.",
             "zones": "The pool's zones. Defaults to all.",
             "disk": "The disk size in GiB.",
-            "image": "The machine image. Defaults to `cloud.image`.",
+            "image": "The machine image. Defaults to `cloud.image`, or Debian's for another architecture.",
             "spot": "Uses spot instances, which the cloud can reclaim.",
         },
         cloud.NodePool,

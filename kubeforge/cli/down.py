@@ -175,9 +175,8 @@ def _describe_remaining_resources(inventory: model.Inventory, kept_disks: dict[s
         location = cloud_cleanup.manual_cleanup_hint(provider, inventory.settings.name)
         cost = prices.leftover_cost(provider)
         return f"Its disks and the load balancers of its Services may still exist: {cost}; {location}"
-    disk_list = ", ".join(f"{name} ({size} GiB)" for name, size in kept_disks.items())
     cost = prices.leftover_cost(provider, sum(kept_disks.values()))
-    return f"These disks were kept because their reclaim policy is Retain: {disk_list}; {cost}"
+    return f"{cloud_cleanup.describe_remaining_disks(kept_disks)}; {cost}"
 
 
 def _clean(

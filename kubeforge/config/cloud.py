@@ -125,7 +125,8 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
 
     `region` is required, and `zones` defaults to its first three. `project` is for GCP and `subscription` for
     Azure. `backend` is any Pulumi backend and defaults to the state directory. `image` defaults to the
-    official image of `debian_release`. `csi` installs the cloud's CSI driver.
+    official image of `debian_release`. `csi` installs the cloud's CSI driver. `bastion_size` and
+    `haproxy_size` default to a small size of the cloud.
     """
 
     region: str = ""
@@ -144,6 +145,12 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
     backend: str = ""
     csi: bool = True
     debian_release: DebianRelease | None = None
+    bastion_size: str = ""
+    haproxy_size: str = ""
+
+    def image_for(self, architecture: Architecture) -> str:
+        """Return `image`, which is built for the control plane's architecture, or "" for Debian's."""
+        return self.image if architecture == self.control_plane.architecture else ""
 
     @property
     def effective_debian_release(self) -> DebianRelease:
@@ -161,6 +168,9 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     """A provisioned machine, as the stack outputs describe it.
 
     `pool` is empty outside node pools. `joined` means that it has served in the control plane.
+
+    In Google Cloud and Azure, a provider ID holds only names, so a recreated VM has the same one.
+    `instance_id` is the cloud's ID of this very VM, and `generation` counts how often that has changed.
     """
 
     name: str
@@ -168,6 +178,8 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     public_address: str = ""
     provider_id: str = ""
+    instance_id: str = ""
+    generation: int = 0
     zone: str = ""
     size: str = ""
     architecture: Architecture = "x86_64"
@@ -178,6 +190,11 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     taints: tuple[dict[str, str], ...] = ()
     joined: bool = False
+
+    @property
+    def identity(self) -> str:
+        """A value that changes when the VM is recreated, but not when its `instance_id` becomes known."""
+        return f"{self.provider_id}#{self.generation}" if self.generation else self.provider_id
 
 
 class CloudOutputs(msgspec.Struct, frozen=True, kw_only=True):

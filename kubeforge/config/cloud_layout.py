@@ -79,7 +79,6 @@ def plan_machines(
     Raises: ValueError if a pool names a zone that the cluster does not have.
     """
     names = effective_zones(provider, settings)
-    control_plane = settings.control_plane
     planned_machines = _plan_control_plane(
         provider, settings, [machine for machine in existing if machine.group == "control_plane"]
     )
@@ -92,8 +91,7 @@ def plan_machines(
         extra_machines += [("lb1", "load_balancer", 0), ("lb2", "load_balancer", 1 % len(names))]
     if settings.access.mode == "bastion":
         extra_machines.append(("bastion", "bastion", 0))
-    # These machines are x86_64, but a custom image is built for the control plane's architecture.
-    image = settings.image if control_plane.architecture == "x86_64" else ""
+    sizes = {"bastion": settings.bastion_size, "load_balancer": settings.haproxy_size}
     # Moving one to a zone that was appended would change the API's address.
     current_zones = {machine.name: max(0, zone_index_of(machine, names)) for machine in existing}
     planned_machines += [
@@ -101,9 +99,9 @@ def plan_machines(
             name=name,
             group=group,
             zone=current_zones.get(name, zone),
-            size=providers.CLOUDS[provider].small_size,
+            size=sizes[group] or providers.CLOUDS[provider].small_size,
             disk=providers.CLOUDS[provider].small_disk,
-            image=image,
+            image=settings.image_for("x86_64"),
         )
         for name, group, zone in extra_machines
     ]
@@ -212,7 +210,7 @@ def _pool_template(
         size=pool.size or providers.CLOUDS[provider].sizes[pool.architecture],
         architecture=pool.architecture,
         disk=pool.disk,
-        image=pool.image or settings.image,
+        image=pool.image or settings.image_for(pool.architecture),
         pool=pool.name,
         spot=pool.spot,
         labels=pool.labels,

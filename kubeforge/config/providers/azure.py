@@ -92,13 +92,12 @@ def _validate_cloud_settings(settings: cloud.CloudSettings) -> interface.Problem
             image_reference(settings.image)
         except ValueError as error:
             yield "image", str(error)
-    else:
-        too_small_message = f"GiB is smaller than Azure's Debian image; set disk to {_IMAGE_DISK} or more"
-        if settings.control_plane.disk < _IMAGE_DISK:
-            yield "control_plane.disk", f"{settings.control_plane.disk} {too_small_message}"
-        for pool in settings.pools:
-            if not pool.image and pool.disk < _IMAGE_DISK:
-                yield "pools", f"pool {pool.name}: a disk of {pool.disk} {too_small_message}"
+    too_small_message = f"GiB is smaller than Azure's Debian image; set disk to {_IMAGE_DISK} or more"
+    if not settings.image and settings.control_plane.disk < _IMAGE_DISK:
+        yield "control_plane.disk", f"{settings.control_plane.disk} {too_small_message}"
+    for pool in settings.pools:
+        if not (pool.image or settings.image_for(pool.architecture)) and pool.disk < _IMAGE_DISK:
+            yield "pools", f"pool {pool.name}: a disk of {pool.disk} {too_small_message}"
     dns = settings.dns
     if dns.name and dns.zone:
         try:

@@ -222,5 +222,6 @@ class AzureCluster(pulumi.ComponentResource):
             "address": self._private_address(spec.name),
             "public_address": address.ip_address if address else "",
             "provider_id": machine.id.apply(tables.provider_id),
+            "instance_id": machine.vm_id.apply(lambda vm_id: vm_id or ""),
             "zone": known.zone_label(self._site.settings.region, self._site.zones[spec.zone]),
         }

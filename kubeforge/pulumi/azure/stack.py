@@ -11,6 +11,8 @@ from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "azure-native:compute:VirtualMachine"
+#: The output that tells a VM from an earlier one of the same name.
+INSTANCE_ID = "vmId"
 #: Deleting this resource would also delete the disks of retained volumes.
 HOLDS_DISKS = "azure-native:resources:ResourceGroup"
 #: The path of each resource type within its resource group.
@@ -51,14 +53,16 @@ def build(
     settings: cloud.CloudSettings,
     ssh_public_key: str,
     machines: Sequence[cloud_layout.PlannedMachine],
+    existing: Sequence[cloud.CloudMachine] = (),
 ) -> Any:
-    """Create the component. This runs as the Pulumi program."""
+    """Create the component. This runs as the Pulumi program. `existing` has the last run's machines."""
     import pulumi
 
     from kubeforge.pulumi.azure import cluster as component
     from kubeforge.pulumi.azure import power, quotas
 
-    quotas.check(_subscription_id(), settings.region, machines)
+    zones = cloud_layout.effective_zones("azure", settings)
+    quotas.check(_subscription_id(), settings.region, machines, zones, existing)
     azure_cluster = component.AzureCluster(cluster, settings, ssh_public_key, machines=machines)
     if not pulumi.runtime.is_dry_run():
         power.start_stopped_vms(azure_cluster.group, azure_cluster.machines.values())

@@ -454,6 +454,7 @@ class GcpCluster(pulumi.ComponentResource):
             if self._settings.access.is_public(node=spec.is_node)
             else "",
             "provider_id": pulumi.Output.concat("gce://", machine.project, "/", zone, "/", machine.name),
+            "instance_id": machine.instance_id.apply(lambda instance_id: instance_id or ""),
             "zone": zone,
         }
 

@@ -11,6 +11,8 @@ from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "gcp:compute/instance:Instance"
+#: The output that tells an instance from an earlier one of the same name.
+INSTANCE_ID = "instanceId"
 #: The path of each resource type within a project. Types that are safe to create again are omitted.
 _RESOURCE_ID_TEMPLATES = {
     "compute/address:Address": "regions/{region}/addresses/{name}",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from control_plane.client import rest
 from kubeforge import api_session, errors, waiting
@@ -22,12 +22,26 @@ def manual_cleanup_hint(provider: str, name: str) -> str:
     return providers.CLOUDS[provider].traces.format(name=name)
 
 
+def describe_remaining_disks(disks: Mapping[str, int]) -> str:
+    """Name the disks that `delete_cloud_resources` returned, and say why they remain."""
+    disks_by_reason: dict[str, list[str]] = {}
+    for name, size in disks.items():
+        reason = (
+            "These disks were still being created, so delete them in the cloud's console if they exist"
+            if name.startswith(disk_cleanup.UNFINISHED)
+            else "These disks were kept because their reclaim policy is Retain"
+        )
+        description = f"{name.removeprefix(disk_cleanup.UNFINISHED)} ({size} GiB)"
+        disks_by_reason.setdefault(reason, []).append(description)
+    return ". ".join(f"{reason}: {', '.join(names)}" for reason, names in disks_by_reason.items())
+
+
 def delete_cloud_resources(
     state: states.ClusterState, progress: Progress, *, provider: str, name: str, force: bool = False
 ) -> dict[str, int] | None:
     """Delete the load balancers of Services and the disks of PersistentVolumes.
 
-    Returns the retained disks with their sizes in GiB, or None if `force` ignored a failure.
+    Returns the remaining disks with their sizes in GiB, or None if `force` ignored a failure.
 
     Raises: errors.VerifyError if the cluster is unavailable or does not delete them.
     """

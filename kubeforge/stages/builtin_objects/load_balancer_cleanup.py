@@ -11,8 +11,8 @@ from control_plane.client import rest
 from kubeforge import errors, waiting
 
 Progress = Callable[[str, str], None]
-TIMEOUT_SECONDS = 180.0
-"""Seconds for the cloud to delete them. It usually takes 30."""
+TIMEOUT_SECONDS = 900.0
+"""Seconds for the cloud to delete the next one, as in upstream's tests. It usually takes 30."""
 POLL = 1.0
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
@@ -20,7 +20,8 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
     """Delete the Services that have or are about to get a load balancer, and wait until they are gone.
 
-    Raises: errors.VerifyError after TIMEOUT_SECONDS; rest.Unavailable, api_errors.StatusError.
+    Raises: errors.VerifyError after TIMEOUT_SECONDS without progress;
+    rest.Unavailable, api_errors.StatusError.
     """
     wait, last_error = waiting.ProgressTimeout(TIMEOUT_SECONDS, POLL), ""
     while services := await list_load_balancer_services(api):
@@ -33,10 +34,10 @@ async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
                 if not api_errors.is_not_found(error):
                     last_error = f" ({error.message})"
         timed_out = errors.VerifyError(
-            f"the load balancers of {names} still exist after {TIMEOUT_SECONDS:.0f} s{last_error}",
+            f"the load balancers of {names} still exist after {wait.elapsed:.0f} s{last_error}",
             hint="see kubectl describe service, and kubeforge logs -u cloud-controller-manager",
         )
-        await wait.sleep(timed_out.message, error=timed_out)
+        await wait.sleep(timed_out.message, state=len(services), error=timed_out)
 
 
 async def list_load_balancer_services(api: rest.Client) -> list[Object]:

@@ -34,8 +34,14 @@ TOKEN = "token-of-the-test"
 _VERSIONS = {"Microsoft.Network": "2024-05-01", "Microsoft.Compute": "2024-07-01"}
 _SCALE_SET_INTERFACES = "2018-10-01"
 _SKUS = "2021-07-01"
-#: Quota families of some sizes with two vCPUs.
-_FAMILIES = {"Standard_D2s_v5": "standardDSv5Family", "Standard_B2ats_v2": "standardBasv2Family"}
+#: Quota families of some sizes, which all have two vCPUs here.
+_FAMILIES = {
+    "Standard_B2ats_v2": "standardBasv2Family",
+    "Standard_D2ps_v5": "standardDPSv5Family",
+    "Standard_D2ps_v6": "StandardDpsv6Family",
+    "Standard_D2s_v5": "standardDSv5Family",
+    "Standard_NC4as_T4_v3": "Standard NCASv3_T4 Family",
+}
 _MODELS: dict[str, tuple[Any, str]] = {
     "loadbalancers": (azure.mgmt.network.models, "LoadBalancer"),
     "backendaddresspools": (azure.mgmt.network.models, "BackendAddressPool"),
@@ -138,6 +144,8 @@ class SimulatedAzure:
         self.unknown_rights = 0
         #: vCPU limits by quota name.
         self.quotas = {"cores": 100, "lowPriorityCores": 100, **dict.fromkeys(_FAMILIES.values(), 100)}
+        #: The zones in which this subscription may not use a size.
+        self.restricted_zones: dict[str, list[str]] = {}
         self._lock = threading.RLock()
         self._count = 0
         self._polls: dict[str, int] = {}
@@ -335,8 +343,7 @@ class SimulatedAzure:
             limits = self.quotas.items()
             return {"value": [{"name": {"value": name}, "limit": limit} for name, limit in limits]}
         if path.endswith("/Microsoft.Compute/skus"):
-            common = {"resourceType": "virtualMachines", "capabilities": [{"name": "vCPUs", "value": "2"}]}
-            return {"value": [{"name": size, "family": name, **common} for size, name in _FAMILIES.items()]}
+            return {"value": [self._sku(size) for size in _FAMILIES]}
         parent = self._find_parent_resource(path)
         if parent is not None:
             resource, kind, name = parent
@@ -351,6 +358,18 @@ class SimulatedAzure:
             ]
             return {"value": matches}
         raise ApiRejection(404, "ResourceNotFound", f"The Resource '{path}' was not found.")
+
+    def _sku(self, size: str) -> Any:
+        zones = self.restricted_zones.get(size)
+        restriction = {"type": "Zone", "reasonCode": "NotAvailableForSubscription"}
+        return {
+            "name": size,
+            "family": _FAMILIES[size],
+            "resourceType": "virtualMachines",
+            "capabilities": [{"name": "vCPUs", "value": "2"}],
+            "locationInfo": [{"location": LOCATION, "zones": ["1", "2", "3"]}],
+            "restrictions": [{**restriction, "restrictionInfo": {"zones": zones}}] if zones else [],
+        }
 
     def _delete(self, path: str) -> tuple[int, Any, dict[str, str]]:
         parent = self._find_parent_resource(path)

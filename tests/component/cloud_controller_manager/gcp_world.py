@@ -273,7 +273,7 @@ class SimulatedGcp:
     def _assign_addresses(self, instance: dict[str, Any]) -> None:
         """Marks an instance as running and assigns its IP addresses."""
         self._count += 1
-        instance["status"] = "RUNNING"
+        instance |= {"status": "RUNNING", "id": str(10**18 + self._count)}
         for interface in instance["networkInterfaces"]:
             interface["networkIP"] = f"10.80.{self._count // 250}.{self._count % 250 + 1}"
             for access in interface.get("accessConfigs", ()):

@@ -23,11 +23,14 @@ class Account:
     """Rejects calls as AWS does. `quota`: inbound rules per group. `in_use`: target groups are not free."""
 
     def __init__(self, world: SimulatedAws, api: Api) -> None:
-        self.world, self.controller = world, AwsLoadBalancers(api)
+        self.world, self.api, self.controller = world, api, AwsLoadBalancers(api)
         self.quota, self.in_use = 60, False
+        self.region_listings = 0
 
     def check(self, params: Mapping[str, Any], model: Any, **kwargs: Any) -> None:
         code = ""
+        if model.name == "DescribeTargetGroups" and not {"Names", "LoadBalancerArn"} & params.keys():
+            self.region_listings += 1
         if model.name == "DeleteTargetGroup" and self.in_use:
             code = "ResourceInUse"
         if model.name == "AuthorizeSecurityGroupIngress":
@@ -102,6 +105,20 @@ async def test_target_group_deletion_is_retried_while_in_use(account: Account) -
         await step()
         assert {group["Port"] for group in world.groups()} == {foreign["Port"], *remaining}
     assert await controller.get_load_balancer(CLUSTER, changed) is None
+    assert account.region_listings == 1
+
+
+async def test_unused_target_group_is_found_after_a_restart(account: Account) -> None:
+    web = service((80, 30080))
+    await account.controller.ensure_load_balancer(CLUSTER, web, [])
+    account.in_use = True
+    with pytest.raises(CloudError, match="ResourceInUse"):
+        await account.controller.delete(CLUSTER, web)
+    account.in_use = False
+    restarted = AwsLoadBalancers(account.api)
+    assert await restarted.get_load_balancer(CLUSTER, web) == ()
+    await restarted.delete(CLUSTER, web)
+    assert account.world.groups() == []
 
 
 async def test_role_credentials_are_refreshed_before_they_expire(aws: AwsServer, world: SimulatedAws) -> None:

@@ -21,7 +21,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from kubeforge import errors
+from kubeforge import errors, waiting
 from kubeforge.stages.builtin_objects import (
     cloud_cleanup,
     creation_block,
@@ -166,3 +166,39 @@ async def test_recreated_service_fails_down_if_the_policy_is_not_enforced(
         await asyncio.to_thread(
             cloud_cleanup.delete_cloud_resources, cluster.state, recreate, provider="aws", name="prod"
         )
+
+
+async def test_disk_that_is_still_being_created_is_reported(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_cleanup, "PROVISIONING_SECONDS", 0.0)
+    pvc = await cluster.api.create(PERSISTENT_VOLUME_CLAIMS, claim("data", annotations=PROVISIONER))
+    disks = await cluster.down()
+    assert disks and list(disks.values()) == [1]
+    report = cloud_cleanup.describe_remaining_disks(disks)
+    assert f"pvc-{uid_of(pvc)} for default/data (1 GiB)" in report and "Retain" not in report
+
+
+async def test_down_waits_as_long_as_the_cloud_keeps_deleting_load_balancers(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = ["one", "two", "three"]
+    for name in names:
+        await cluster.api.create(SERVICES, service(name, "LoadBalancer", load_balancer_cleanup.FINALIZER))
+
+    class SlowCloud(waiting.Clock):
+        """Deletes one load balancer every ten minutes."""
+
+        seconds = 0.0
+
+        def now(self) -> float:
+            return self.seconds
+
+        async def sleep(self, seconds: float) -> None:
+            self.seconds += 300
+            if self.seconds % 600 == 0:
+                await cluster.api.patch(SERVICES, names.pop(), {"metadata": {"finalizers": None}}, "default")
+
+    monkeypatch.setattr(waiting, "clock", SlowCloud())
+    await load_balancer_cleanup.delete_load_balancers(cluster.api, lambda machine, text: None)
+    assert names == []

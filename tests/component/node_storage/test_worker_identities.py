@@ -14,7 +14,7 @@ import pytest
 from control_plane.api import errors, resources
 from control_plane.api.meta import Object, name_of
 from control_plane.api.node_storage import DRIVER, NODE_LABEL
-from control_plane.api.resources import NODES, PODS, SECRETS
+from control_plane.api.resources import NODES, PODS, SECRETS, GroupVersionResource
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS as PVCS
 from control_plane.api.resources import PERSISTENT_VOLUMES as PVS
 from control_plane.client.config import load_kubeconfig
@@ -229,6 +229,16 @@ async def test_kubelet_cannot_set_storage_node_label_to_another_node(clients: Cl
             label = {"metadata": {"labels": {NODE_LABEL: value}}}
             patch = clients.kubelet.patch(NODES, "w1", label, subresource=subresource)
             assert await is_allowed(patch) == expected
+
+
+async def test_csi_node_plugin_can_watch_its_node_for_the_startup_taint(clients: Clients) -> None:
+    reviews = GroupVersionResource(
+        "authorization.k8s.io", "v1", "selfsubjectaccessreviews", "SelfSubjectAccessReview", False
+    )
+    for verb in ("list", "watch"):
+        review = {"spec": {"resourceAttributes": {"verb": verb, "resource": "nodes"}}}
+        result = await clients.csi_plugin.create(reviews, review)
+        assert result["status"]["allowed"], verb
 
 
 async def test_csi_node_plugin_only_removes_its_taint_from_its_own_node(clients: Clients) -> None:

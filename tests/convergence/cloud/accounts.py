@@ -29,7 +29,7 @@ Content = tuple[list[Any], dict[str, str]]
 _GENERATED = re.compile(
     r'"(etag|fingerprint|labelFingerprint|uniqueId|principalId|clientId|roleAssignmentName)": "[^"]*"'
     r'|(?<=kubeforge_prod_)\d{8}|(?<=roleAssignments/)[-0-9a-f]{36}|"name": "[-0-9a-f]{36}"'
-    r'|"10\.8[01]\.\d+\.\d+"'
+    r'|"id": "\d{19}"|"10\.8[01]\.\d+\.\d+"'
 )
 
 

@@ -62,6 +62,7 @@ class Cloud(msgspec.Struct, frozen=True, kw_only=True):
     tunnel: str
     arm_size: str
     gpu_size: str
+    other_size: str
     images: tuple[str, str]
     site: Site
 
@@ -76,6 +77,7 @@ VALUES = {
         tunnel="ssm",
         arm_size="m7g.large",
         gpu_size="g4dn.xlarge",
+        other_size="t3.small",
         images=("ami-00000000000000001", "ami-00000000000000003"),
         site=Site(
             network="vpc-1",
@@ -92,6 +94,7 @@ VALUES = {
         tunnel="iap",
         arm_size="t2a-standard-2",
         gpu_size="g2-standard-4",
+        other_size="e2-small",
         images=("projects/images-1/global/images/base", "projects/images-1/global/images/gpu"),
         site=Site(
             network="projects/host-1/global/networks/shared",
@@ -108,6 +111,7 @@ VALUES = {
         tunnel="",
         arm_size="Standard_D2ps_v6",
         gpu_size="Standard_NC4as_T4_v3",
+        other_size="Standard_D2s_v5",
         images=("/communityGalleries/example/images/base", "example:gpu:gen2:latest"),
         site=Site(
             network=f"{_HUB}/virtualNetworks/shared",
@@ -200,6 +204,9 @@ def features(cloud: str, site: Site | None = None, plugin: str = _PLUGINS[0]) ->
         ),
         "nodes_from": _switch({"cloud.access.nodes_from": [_BRANCH]}),
         "metrics": _switch({"cloud.access.metrics": True}),
+        "small machines": _switch(
+            {f"cloud.{name}_size": values.other_size for name in ("bastion", "haproxy")}
+        ),
         "tags": _switch({"cloud.tags": {"team": "one"}}),
         "csi": Feature({"off": {"cloud.csi": False}, "on": CSI_IMAGES}),
         "gateway": _switch({"gateway.enabled": True}),

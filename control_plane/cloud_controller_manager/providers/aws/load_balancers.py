@@ -7,7 +7,6 @@ Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1 (aws_loadbalan
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -24,9 +23,8 @@ from control_plane.cloud_controller_manager.providers.aws.api import (
 )
 from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Listener, LoadBalancerSpec
 from control_plane.cloud_controller_manager.providers.aws.security import NodeRules
+from control_plane.cloud_controller_manager.providers.aws.target_groups import SERVICE_TAG, TargetGroupIndex
 
-log = logging.getLogger(__name__)
-_SERVICE_TAG = "kubernetes.io/service-name"
 _NOT_FOUND_CODES = frozenset(("LoadBalancerNotFound", "TargetGroupNotFound", "ListenerNotFound"))
 _IN_USE_SECONDS = 5.0
 
@@ -39,6 +37,7 @@ class AwsLoadBalancers:
     def __init__(self, api: Api) -> None:
         self._api = api
         self._node_security_rules = NodeRules(api)
+        self._target_groups = TargetGroupIndex(api)
 
     def _cluster_id(self, cluster: str) -> str:
         return self._api.config.cluster_id or cluster
@@ -92,6 +91,9 @@ class AwsLoadBalancers:
             load_balancer = await self._create_load_balancer(cluster, lb_spec)
         await self._set_attributes(load_balancer, lb_spec)
         old_groups = await self._target_groups_by_name(load_balancer)
+        self._target_groups.remember(
+            lb_spec.service, (*old_groups, *map(lb_spec.target_group_name, lb_spec.listeners))
+        )
         groups = {
             listener: await self._ensure_target_group(
                 cluster, lb_spec, listener, load_balancer["VpcId"], old_groups
@@ -102,9 +104,7 @@ class AwsLoadBalancers:
         await self._set_targets(lb_spec, groups, nodes)
         await self._node_security_rules.ensure_rules(self._cluster_id(cluster), lb_spec, load_balancer)
         in_use = {group["TargetGroupName"] for group in groups.values()}
-        await self._delete_target_groups(
-            await self._owned_target_group_arns(cluster, service, known_names=old_groups, in_use=in_use)
-        )
+        await self._delete_target_groups(await self._owned_target_group_arns(cluster, service, in_use=in_use))
         return (Ingress(hostname=load_balancer["DNSName"]),)
 
     async def _create_load_balancer(self, cluster: str, lb_spec: LoadBalancerSpec) -> Any:
@@ -133,7 +133,7 @@ class AwsLoadBalancers:
             **self._api.config.tags,
             **lb_spec.tags,
             cluster_tag(self._cluster_id(cluster)): "owned",
-            _SERVICE_TAG: lb_spec.service,
+            SERVICE_TAG: lb_spec.service,
         }
         return [{"Key": key, "Value": value} for key, value in tags.items()]
 
@@ -323,58 +323,21 @@ class AwsLoadBalancers:
     async def delete(self, cluster: str, service: Object) -> None:
         name = load_balancer_spec.load_balancer_name(service)
         load_balancer = await self._describe_load_balancer(name)
-        known_names: Collection[str] = ()
         if load_balancer is not None:
-            known_names = await self._target_groups_by_name(load_balancer)
+            self._target_groups.remember(
+                _service_name(service), await self._target_groups_by_name(load_balancer)
+            )
             await self._api.call(
                 self._api.elbv2.delete_load_balancer, LoadBalancerArn=load_balancer["LoadBalancerArn"]
             )
         await self._node_security_rules.remove(self._cluster_id(cluster), name)
-        await self._delete_target_groups(
-            await self._owned_target_group_arns(cluster, service, known_names=known_names)
-        )
+        await self._delete_target_groups(await self._owned_target_group_arns(cluster, service))
 
     async def _owned_target_group_arns(
-        self,
-        cluster: str,
-        service: Object,
-        *,
-        known_names: Collection[str] = (),
-        in_use: Collection[str] = (),
+        self, cluster: str, service: Object, *, in_use: Collection[str] = ()
     ) -> list[str]:
-        """Return the ARNs of a Service's target groups, except those named in ``in_use``.
-
-        Those in ``known_names`` need no tag lookup.
-
-        AWS releases a target group some time after its listener is deleted. The load balancer no longer
-        lists it by then, so it is found by its name and tags.
-        """
-        owner = f"{meta.namespace_of(service)}/{meta.name_of(service)}"
-        prefix, arns = load_balancer_spec.target_group_prefix(owner), []
-        for group in await self._api.list_all(self._api.elbv2, "describe_target_groups", "TargetGroups"):
-            name, arn = group["TargetGroupName"], group["TargetGroupArn"]
-            if name in in_use:
-                continue
-            if name in known_names or (
-                name.startswith(prefix) and await self._owns_target_group(cluster, owner, arn)
-            ):
-                arns.append(arn)
-        return arns
-
-    async def _owns_target_group(self, cluster: str, owner: str, arn: str) -> bool:
-        try:
-            response = await self._api.call(self._api.elbv2.describe_tags, ResourceArns=[arn])
-        except ApiError as error:
-            if error.code == "AccessDenied":
-                # Roles written for earlier releases lack this permission; their Services must keep working.
-                log.warning("cannot check whether target group %s is unused: %s", arn, error)
-            elif error.code not in _NOT_FOUND_CODES:
-                raise
-            return False
-        tag_key = cluster_tag(self._cluster_id(cluster))
-        return any(
-            (tag_value(description, _SERVICE_TAG), tag_value(description, tag_key)) == (owner, "owned")
-            for description in response["TagDescriptions"]
+        return await self._target_groups.arns_of(
+            self._cluster_id(cluster), _service_name(service), in_use=in_use
         )
 
     async def _delete_target_groups(self, arns: Sequence[str]) -> None:
@@ -390,3 +353,7 @@ class AwsLoadBalancers:
 
 def _format_bool(value: bool) -> str:
     return "true" if value else "false"
+
+
+def _service_name(service: Object) -> str:
+    return f"{meta.namespace_of(service)}/{meta.name_of(service)}"

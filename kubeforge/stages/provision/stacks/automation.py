@@ -310,6 +310,24 @@ class Stack:
                 raise
         return cloud_ids
 
+    def recorded_outputs(self, resource_type: str) -> dict[str, Mapping[str, Any]]:
+        """Return the outputs that the state has for each resource of a type, without asking the cloud.
+
+        Raises: interface.ProvisionError.
+        """
+
+        def read_state(stack: engine_process.Stack) -> Any:
+            exported_state = stack.export_encrypted()
+            self._check_state(exported_state)
+            return (exported_state.deployment or {}).get("resources") or ()
+
+        resources = self._run(_EventCollector(lambda *_: None, ""), read_state)
+        return {
+            resource["urn"].rpartition("::")[2]: resource.get("outputs") or {}
+            for resource in resources
+            if resource["type"] == resource_type
+        }
+
     def preview(self, on_resource: OnResource) -> Result:
         """Return the changes that `up` would make.
 

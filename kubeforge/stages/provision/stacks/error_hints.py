@@ -119,8 +119,17 @@ _KNOWN_ERRORS: tuple[tuple[str, str, str], ...] = (
         r"(the Azure vCPU quota in \S+ is too low: .*\(quota \w+\))",
         "{0}",
         (
-            "use fewer or smaller machines, or request a higher quota under Quotas in the Azure portal; "
-            "`az vm list-usage --location REGION -o table` shows the limits"
+            "use fewer machines or other sizes (`size`, cloud.bastion_size, cloud.haproxy_size), or request "
+            "a higher quota under Quotas in the Azure portal; `az vm list-usage --location REGION -o table` "
+            "shows the limits"
+        ),
+    ),
+    (
+        r"(a VM size is unavailable in \S+ .*(?:offered there|no zone|only in [\d, ]+))\.",
+        "{0}",
+        (
+            "nothing was changed; choose another size, or other cloud.zones; "
+            "`az vm list-skus --location REGION --zone -o table` shows what the subscription may use"
         ),
     ),
     (
@@ -164,7 +173,7 @@ _KNOWN_ERRORS: tuple[tuple[str, str, str], ...] = (
     (
         r"SkuNotAvailable|AllocationFailed|ZONE_RESOURCE_POOL_EXHAUSTED|does not have enough resources",
         "",
-        "choose another size or other zones for this pool",
+        "choose another size or other zones for this pool, or set cloud.bastion_size or cloud.haproxy_size",
     ),
     (
         r"UnauthorizedOperation|AuthorizationFailed|Required '[\w.]+' permission|AccessDenied|"

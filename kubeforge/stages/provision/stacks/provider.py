@@ -19,7 +19,7 @@ from kubeforge.pulumi import credentials
 from kubeforge.ssh import host_keys
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import keys
-from kubeforge.stages.provision.stacks import automation, immutable_settings, state_checks
+from kubeforge.stages.provision.stacks import automation, immutable_settings, recreated_machines, state_checks
 from kubeforge.state import local as states
 
 SSH_TIMEOUT = 300.0
@@ -72,6 +72,8 @@ class StackProvider:
         options: dict[str, object] = dict(self._stack_options)
         if outputs and outputs.rule_names:
             options["rule_names"] = outputs.rule_names
+        if outputs and self._provider_name == "azure":
+            options["existing"] = outputs.machines
         return automation.Stack(
             self.cluster_name,
             self.directory,
@@ -182,8 +184,8 @@ class StackProvider:
         *,
         release: Sequence[str] = (),
     ) -> cloud.CloudOutputs:
-        old_outputs = clouds.read_outputs(self.state)
         stack = self._stack(machines)
+        old_outputs = self._outputs_with_instance_ids(stack)
         unprotected_resources = [
             (self._stack_module.INSTANCE, f"{self.cluster_name}-{name}") for name in release
         ]
@@ -196,18 +198,35 @@ class StackProvider:
             # A stopped machine gets a new address when it is started.
             outputs = msgspec.convert(stack.up(self._progress_callback(progress)).outputs, cloud.CloudOutputs)
         outputs = msgspec.structs.replace(
-            outputs,
+            recreated_machines.with_generations(old_outputs, outputs),
             debian_release=self._pinned_settings(old_outputs).effective_debian_release,
             placement=immutable_settings.placement(self._provider_name, self.settings),
         )
         self._drop_stale_host_keys(old_outputs, outputs)
-        joined_ids = (
-            {machine.provider_id for machine in old_outputs.machines if machine.joined}
-            if old_outputs
-            else set()
-        )
-        clouds.write_outputs(self.state, outputs, joined_ids)
+        self._save_outputs(old_outputs, outputs)
         return outputs
+
+    def _outputs_with_instance_ids(self, stack: automation.Stack) -> cloud.CloudOutputs | None:
+        """Return the last outputs, completed from Pulumi's state before an update changes that."""
+        outputs = clouds.read_outputs(self.state)
+        field = getattr(self._stack_module, "INSTANCE_ID", "")
+        if not field or outputs is None or all(machine.instance_id for machine in outputs.machines):
+            return outputs
+        recorded_ids = {
+            name.removeprefix(f"{self.cluster_name}-"): str(resource.get(field) or "")
+            for name, resource in stack.recorded_outputs(self._stack_module.INSTANCE).items()
+        }
+        outputs = recreated_machines.with_recorded_ids(outputs, recorded_ids)
+        # The update may fail after it has recreated a machine.
+        self._save_outputs(outputs, outputs)
+        return outputs
+
+    def _save_outputs(self, old_outputs: cloud.CloudOutputs | None, outputs: cloud.CloudOutputs) -> None:
+        """Save the outputs. A recreated machine has not joined the control plane yet."""
+        old_machines = old_outputs.machines if old_outputs else ()
+        joined = {machine.identity for machine in old_machines if machine.joined}
+        joined_ids = {machine.provider_id for machine in outputs.machines if machine.identity in joined}
+        clouds.write_outputs(self.state, outputs, joined_ids)
 
     def preview(
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
@@ -294,7 +313,7 @@ class StackProvider:
                 address=machine.address,
                 running=True,
                 leaving=machine.name in surplus_machines,
-                identity=machine.provider_id,
+                identity=machine.identity,
             )
             for machine in sorted(outputs.machines, key=lambda machine: machine.name)
         )
@@ -345,7 +364,7 @@ class StackProvider:
             address
             for machine in new_outputs.machines
             if (previous_machine := old_machines.get(machine.name))
-            and previous_machine.provider_id == machine.provider_id
+            and previous_machine.identity == machine.identity
             for address in (machine.address, machine.public_address)
         }
         stale_addresses = {

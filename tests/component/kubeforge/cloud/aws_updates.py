@@ -11,7 +11,7 @@ from tests.component.kubeforge.cloud.plugin import CloudRejection, Properties
 
 #: What changes in place, besides tags. All other inputs replace the resource.
 _IN_PLACE = {
-    "Instance": {"rootBlockDevice", "vpcSecurityGroupIds"},
+    "Instance": {"instanceType", "rootBlockDevice", "vpcSecurityGroupIds"},
     "InstanceState": {"state"},
     "LoadBalancer": {"subnets"},
     "Record": {"records"},
@@ -60,6 +60,7 @@ class AwsUpdates(AwsEngine):
 
     def _update_Instance(self, identity: str, old: Properties, new: Properties) -> None:
         self.ec2.modify_instance_attribute(InstanceId=identity, Groups=new["vpcSecurityGroupIds"])
+        self.ec2.modify_instance_attribute(InstanceId=identity, InstanceType={"Value": new["instanceType"]})
         before, after = dict(old["rootBlockDevice"]), dict(new["rootBlockDevice"])
         instance = self.ec2.describe_instances(InstanceIds=[identity])["Reservations"][0]["Instances"][0]
         volume = instance["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]

@@ -14,6 +14,7 @@ import re
 import threading
 import types
 import typing
+import uuid
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
@@ -261,8 +262,10 @@ class AzureAccount:
             address = f"10.80.{number // 250}.{number % 250 + 4}"
             address = self._addresses.setdefault(identity, address)
             outputs["ipConfigurations"] = [{**requested["ipConfigurations"][0], "privateIPAddress": address}]
-        elif "identity" in requested:
-            outputs["identity"] = requested["identity"]
+        elif type_name == "VirtualMachine":
+            outputs["vmId"] = self._outputs[identity]["vmId"] if current else str(uuid.uuid4())
+            if "identity" in requested:
+                outputs["identity"] = requested["identity"]
         return outputs
 
     # -- all else

@@ -323,7 +323,7 @@ def _instance_outputs(existing: Properties) -> Properties:
         }
         for entry in existing["networkInterfaces"]
     ]
-    return {**_resource_outputs(existing), "networkInterfaces": interfaces}
+    return {**_resource_outputs(existing), "instanceId": existing["id"], "networkInterfaces": interfaces}
 
 
 def _check_disks(instance: Properties) -> None:

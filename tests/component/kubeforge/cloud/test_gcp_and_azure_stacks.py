@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import stat
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,10 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
+
+
+def identities(account: Account) -> dict[str, str]:
+    return {machine.name: machine.identity for machine in account.provider().describe()}
 
 
 @pytest.mark.parametrize("cloud", ["gcp", "azure"])
@@ -51,6 +56,7 @@ def test_stack_is_created_updated_repaired_and_fully_destroyed(
     assert account.cloud.calls == [], "the second run changes something"
 
     # Somebody stops a machine and deletes another, and the pool grows, for which there is no room at first.
+    before = identities(account)
     account.world.stop("cp1")
     account.world.delete_machine("work-1")
     account.cloud.fail("work-2", "there is no room")
@@ -58,6 +64,7 @@ def test_stack_is_created_updated_repaired_and_fully_destroyed(
         account.up(count=2)
     account.cloud.fail("work-2")
     assert account.up(count=2) == ["cp1", "work-1", "work-2"]
+    assert {name for name, _ in identities(account).items() - before.items()} == {"work-1", "work-2"}
     assert account.world.is_running("cp1")
     assert account.world.attached_disks("cp1") == ["pvc-1"]
     assert account.plan(count=2) == set()
@@ -83,10 +90,31 @@ def test_machines_of_an_earlier_release_are_not_replaced(
         patch.setattr(account.world, "check", as_released)
         account.up()
     assert account.world.boot_script("bastion") == ""
+    path = clouds.outputs_file(account.state)
+    outputs = json.loads(path.read_text())
+    for machine in outputs["machines"]:
+        del machine["instance_id"], machine["generation"]
+    path.write_text(json.dumps(outputs))
+    before = identities(account)
     account.cloud.calls.clear()
     account.up()
     calls = [(verb, urn.rpartition("::")[2]) for verb, urn in account.cloud.calls]
     assert calls == {"gcp": [("update", "prod-bastion")], "azure": []}[cloud]
+    assert identities(account) == before
+
+
+def test_azure_reports_a_restricted_size_first_but_keeps_machines_that_have_it(azure: Account) -> None:
+    azure.world.world.restricted_zones["Standard_B2ats_v2"] = ["1"]
+    with pytest.raises(interface.ProvisionError, match=r"cloud.bastion_size.* only in 2, 3") as raised:
+        azure.up()
+    assert "az vm list-skus" in raised.value.hint
+    assert azure.cloud.calls == []
+
+    restrictions = azure.world.world.restricted_zones.copy()
+    azure.world.world.restricted_zones.clear()
+    azure.up()
+    azure.world.world.restricted_zones |= restrictions
+    assert azure.plan() == set()
 
 
 def test_azure_reports_low_quota_and_unavailable_region_without_leaving_resources(azure: Account) -> None:

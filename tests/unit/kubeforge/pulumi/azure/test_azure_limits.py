@@ -78,3 +78,30 @@ def test_every_exceeded_azure_quota_is_reported(
 )
 def test_permanent_azure_errors_have_specific_hints(message: str, hint: str) -> None:
     assert hint in error_hints.explain_errors([message]).hint
+
+
+@pytest.mark.parametrize(
+    ("zones", "restrictions", "expected"),
+    [
+        (["1"], [], ""),
+        (["1", "2"], [{"type": "Zone", "restrictionInfo": {"zones": ["2"]}}], ""),
+        (["1", "2"], [{"type": "Zone", "restrictionInfo": {"zones": ["1"]}}], "can be used only in 2"),
+        (["1", "2"], [{"type": "Location"}], "NotAvailableForSubscription in zone 1, and can be used in no"),
+        (["3"], [], "not offered in zone 1"),
+    ],
+)
+def test_azure_size_must_be_usable_in_the_zone_of_its_machine(
+    zones: list[str], restrictions: list[Any], expected: str
+) -> None:
+    bastion = cloud_layout.plan_machines("azure", cloud.CloudSettings(bastion_size="Other"))[-1]
+    size = quotas.parse_size({"locationInfo": [{"zones": zones}], "restrictions": restrictions})
+    problems = quotas.describe_unavailable_sizes([bastion], {"other": size}, ("1", "2", "3"))
+    assert [expected in line and "cloud.bastion_size" in line for line in problems] == [True] * bool(expected)
+
+
+def test_pool_with_another_architecture_gets_debians_image_and_needs_its_disk() -> None:
+    pools = (cloud.NodePool(name="arm", architecture="aarch64", disk=20), cloud.NodePool(name="same"))
+    settings = cloud.CloudSettings(image="a:b:c:1", pools=pools)
+    images = {machine.pool: machine.image for machine in cloud_layout.plan_machines("azure", settings)}
+    assert (images["arm"], images["same"]) == ("", "a:b:c:1")
+    assert [key for key, _ in azure.CLOUD.problems(settings)] == ["pools"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from typing import Any
 
@@ -19,6 +20,9 @@ class Stack:
         self.runs: list[tuple[Any, ...]] = []
         self.machines: Sequence[cloud_layout.PlannedMachine] = ()
         self.numbers: dict[str, int] = {}
+        #: The IDs of the VMs that exist. `up` creates the others.
+        self.instance_ids: dict[str, str] = {}
+        self._new_ids = map(str, itertools.count(1))
 
     def up(self, on_resource: Any, *, release: Any = ()) -> automation.Result:
         self.runs.append((tuple(machine.name for machine in self.machines), release))
@@ -28,6 +32,7 @@ class Stack:
                 "address": f"10.80.128.{self.number(machine.name)}",
                 "public_address": f"192.0.2.{self.number(machine.name)}",
                 "provider_id": f"gce://mine/zone/{machine.name}",
+                "instance_id": self.instance_ids.setdefault(machine.name, next(self._new_ids)),
             }
             for machine in self.machines
         ]
@@ -37,6 +42,9 @@ class Stack:
         ]
         outputs = {"machines": created, "api_host": "192.0.2.9", "ssh_user": "kubeforge", "zones": zones}
         return automation.Result((), msgspec.to_builtins(outputs))
+
+    def recorded_outputs(self, resource_type: str) -> dict[str, dict[str, str]]:
+        return {f"prod-{name}": {"instanceId": value} for name, value in self.instance_ids.items()}
 
     def number(self, name: str) -> int:
         """Returns a stable number for each name."""

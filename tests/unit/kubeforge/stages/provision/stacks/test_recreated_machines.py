@@ -1,0 +1,67 @@
+"""A VM that is recreated under its old name is a new machine, also in the state of an earlier release."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kubeforge.inventory import clouds
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.stacks import provider
+from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress
+from tests.unit.kubeforge.stages.provision.stacks.fake_stack import stack as stack
+from tests.unit.kubeforge.stages.provision.stacks.test_stack_machines import stack_provider
+
+
+def identities(cluster: provider.StackProvider) -> dict[str, str]:
+    return {machine.name: machine.identity for machine in cluster.describe()}
+
+
+def remove_instance_ids(cluster: provider.StackProvider) -> None:
+    path = clouds.outputs_file(cluster.state)
+    outputs = json.loads(path.read_text())
+    for machine in outputs["machines"]:
+        del machine["instance_id"], machine["generation"]
+    path.write_text(json.dumps(outputs))
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True], ids=["same-release", "upgrade"])
+@pytest.mark.parametrize("fails_once", [False, True], ids=["at-once", "after-a-failure"])
+@pytest.mark.parametrize("lost", [set(), {"work-1"}, {"cp2"}], ids=["none", "worker", "control-plane"])
+def test_only_a_recreated_vm_loses_its_identity_host_key_and_membership(
+    tmp_path: Path, stack: Stack, lost: set[str], is_upgrade: bool, fails_once: bool
+) -> None:
+    cluster = stack_provider(tmp_path, "gcp", 3, 1)
+    cluster.ensure((), ignore_progress)
+    clouds.mark_control_plane_joined(cluster.state)
+    if is_upgrade:
+        remove_instance_ids(cluster)
+    before = identities(cluster)
+    keys = {name: f"192.0.2.{stack.number(name)} ssh-ed25519 AAAA" for name in before}
+    cluster.state.known_hosts.write_text("".join(f"{line}\n" for line in keys.values()))
+    for name in lost:
+        del stack.instance_ids[name]
+
+    if fails_once:
+        real_up = stack.up
+
+        def up_and_fail(*arguments: Any, **options: Any) -> None:
+            real_up(*arguments, **options)
+            raise interface.ProvisionError("another resource failed")
+
+        with pytest.MonkeyPatch.context() as patch, pytest.raises(interface.ProvisionError):
+            patch.setattr(stack, "up", up_and_fail)
+            cluster.ensure((), ignore_progress)
+    cluster.ensure((), ignore_progress)
+
+    after = identities(cluster)
+    assert {name for name in before if before[name] != after[name]} == lost
+    assert {name for name in keys if keys[name] not in cluster.state.known_hosts.read_text()} == lost
+    outputs = clouds.read_outputs(cluster.state)
+    assert outputs is not None
+    assert {machine.name for machine in outputs.machines if machine.joined} == {"cp1", "cp2", "cp3"} - lost
+    cluster.ensure((), ignore_progress)
+    assert identities(cluster) == after
