@@ -33,6 +33,9 @@ def _run_component(program: str, package: str) -> Any:
 cloud_controller_manager = functools.partial(
     _run_component, "cloud-controller-manager", "cloud_controller_manager"
 )
+cloud_credential_provider = functools.partial(
+    _run_component, "cloud-credential-provider", "node.cloud_credentials"
+)
 cluster_backup = functools.partial(_run_component, "cluster-backup", "services.backup")
 cluster_dns = functools.partial(_run_component, "cluster-dns", "services.cluster_dns")
 companion_controllers = functools.partial(

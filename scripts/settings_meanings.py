@@ -664,6 +664,10 @@ SECTIONS = (
                 "The release of the Debian image for new machines. By default, a new cluster gets `13`, and "
                 "one that was created with `12` keeps it."
             ),
+            "cloud.registries": (
+                "The cloud's [private registries](cloud.md#private-container-registries) from which the "
+                "nodes may pull images."
+            ),
             "cloud.tags": "Tags for all cloud resources.",
             "cloud.backend": "A backend for Pulumi's state. Defaults to the state directory.",
             "cloud.csi": "Installs the cloud's CSI driver and a default StorageClass.",

@@ -126,7 +126,7 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
     `region` is required, and `zones` defaults to its first three. `project` is for GCP and `subscription` for
     Azure. `backend` is any Pulumi backend and defaults to the state directory. `image` defaults to the
     official image of `debian_release`. `csi` installs the cloud's CSI driver. `bastion_size` and
-    `haproxy_size` default to a small size of the cloud.
+    `haproxy_size` default to a small size of the cloud. Nodes may pull from the private `registries`.
     """
 
     region: str = ""
@@ -147,6 +147,7 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
     debian_release: DebianRelease | None = None
     bastion_size: str = ""
     haproxy_size: str = ""
+    registries: tuple[str, ...] = ()
 
     def image_for(self, architecture: Architecture) -> str:
         """Return `image`, which is built for the control plane's architecture, or "" for Debian's."""
@@ -186,6 +187,7 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     disk: int = 40
     image: str = ""
     spot: bool = False
+    registry_access: bool = False
     pool: str = ""
     labels: dict[str, str] = {}
     taints: tuple[dict[str, str], ...] = ()

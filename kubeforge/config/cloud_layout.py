@@ -19,7 +19,7 @@ class PlannedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """A machine that should exist.
 
     `pool` is empty outside node pools, `zone` is a zero-based index, and an empty `image` means the official
-    Debian image.
+    Debian image. `registry_access` is set only in clouds where a running machine cannot gain or lose it.
     """
 
     name: str
@@ -31,6 +31,7 @@ class PlannedMachine(msgspec.Struct, frozen=True, kw_only=True):
     image: str = ""
     pool: str = ""
     spot: bool = False
+    registry_access: bool = False
     labels: dict[str, str] = {}
     taints: tuple[dict[str, str], ...] = ()
 
@@ -156,7 +157,12 @@ def _control_plane_template(provider: str, settings: cloud.CloudSettings, zone: 
         architecture=control_plane.architecture,
         disk=control_plane.disk,
         image=settings.image,
+        registry_access=_has_fixed_registry_access(provider, settings),
     )
+
+
+def _has_fixed_registry_access(provider: str, settings: cloud.CloudSettings) -> bool:
+    return bool(settings.registries) and providers.CLOUDS[provider].registry.needs_new_machines
 
 
 def _zone_indexes(owner: str, requested_zones: Sequence[str], names: Sequence[str]) -> list[int]:
@@ -213,6 +219,7 @@ def _pool_template(
         image=pool.image or settings.image_for(pool.architecture),
         pool=pool.name,
         spot=pool.spot,
+        registry_access=_has_fixed_registry_access(provider, settings),
         labels=pool.labels,
         taints=pool.taints,
     )
@@ -242,6 +249,7 @@ def _planned_from_existing(machine: cloud.CloudMachine, names: Sequence[str]) ->
         image=machine.image,
         pool=machine.pool,
         spot=machine.spot,
+        registry_access=machine.registry_access,
         labels=machine.labels,
         taints=machine.taints,
     )
@@ -298,6 +306,7 @@ def describe_difference(machine: cloud.CloudMachine | PlannedMachine, desired: P
         ("disk", machine.disk, desired.disk),
         ("image", machine.image, desired.image),
         ("spot", machine.spot, desired.spot),
+        ("registry access", machine.registry_access, desired.registry_access),
     )
     changes = [
         f"{name} changed from {_format_setting_value(old_value)} to {_format_setting_value(new_value)}"

@@ -80,6 +80,13 @@ def _validate_provider_specific(settings: schema.ClusterSettings) -> Problems:
         cloud_provider.check_tags(settings.cloud)
     except ValueError as error:
         yield _setting_path("cloud", "tags"), str(error)
+    for registry in settings.cloud.registries:
+        try:
+            cloud_provider.registry.parse(registry)
+        except ValueError as error:
+            yield _setting_path("cloud", "registries"), str(error)
+    if len({registry.lower() for registry in settings.cloud.registries}) < len(settings.cloud.registries):
+        yield _setting_path("cloud", "registries"), "a registry is listed twice; remove one"
     for key, text in cloud_provider.problems(settings.cloud):
         yield _setting_path("cloud", *key.split(".")), text
 

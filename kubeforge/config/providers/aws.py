@@ -115,6 +115,13 @@ CLOUD = interface.Cloud(
         ),
         command=_ssm_proxy_command,
     ),
+    registry=interface.Registry(
+        pattern=re.compile(
+            r"(?P<host>(?P<account>\d{12})\.dkr\.ecr\.(?P<region>[-a-z0-9]+)\.amazonaws\.com(\.cn)?)"
+        ),
+        example="123456789012.dkr.ecr.eu-central-1.amazonaws.com",
+        images="{host}",
+    ),
     # Prices in us-east-1, as of 2026.
     prices=interface.Prices(
         sizes={

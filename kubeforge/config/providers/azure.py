@@ -204,6 +204,15 @@ CLOUD = interface.Cloud(
     network=_NETWORK,
     subnet=_SUBNET,
     network_problems=_validate_existing_network,
+    registry=interface.Registry(
+        pattern=re.compile(
+            r"/subscriptions/(?P<subscription>[^/]+)/resourceGroups/[^/]+/providers/"
+            r"Microsoft\.ContainerRegistry/registries/(?P<name>[a-z0-9]+)",
+            re.IGNORECASE,
+        ),
+        example=_NETWORK.replace("Network/virtualNetworks", "ContainerRegistry/registries"),
+        images="{name}.azurecr.io",
+    ),
     # Prices in eastus, as of 2026.
     prices=interface.Prices(
         sizes={

@@ -151,6 +151,14 @@ CLOUD = interface.Cloud(
         hint="this needs the role roles/iap.tunnelResourceAccessor in the project",
         command=_iap_proxy_command,
     ),
+    registry=interface.Registry(
+        pattern=re.compile(
+            r"(?P<location>[-a-z0-9]+)-docker\.pkg\.dev/(?P<project>[-a-z0-9]+)/(?P<repository>[-_.a-z0-9]+)"
+        ),
+        example="europe-west3-docker.pkg.dev/<project>/<repository>",
+        images="{location}-docker.pkg.dev/{project}/{repository}/",
+        needs_new_machines=True,
+    ),
     # Prices in us-central1, as of 2026.
     prices=interface.Prices(
         sizes={

@@ -77,6 +77,30 @@ class Driver(msgspec.Struct, frozen=True, kw_only=True):
     config_variable: str = ""
 
 
+class Registry(msgspec.Struct, frozen=True, kw_only=True):
+    """The cloud's container registry.
+
+    `pattern` parses an entry of `cloud.registries`, and `images` is a format string that turns its groups
+    into the beginning of the images' names. `needs_new_machines` means that a machine's identity changes only
+    while it is stopped.
+    """
+
+    pattern: re.Pattern[str]
+    example: str
+    images: str
+    needs_new_machines: bool = False
+
+    def parse(self, name: str) -> dict[str, str]:
+        """Return the parts of a registry's name. Raises: ValueError."""
+        match = self.pattern.fullmatch(name)
+        if match is None:
+            raise ValueError(f"{name} is not a registry of this cloud; write it like {self.example}")
+        return match.groupdict()
+
+    def image_prefix(self, name: str) -> str:
+        return self.images.format_map(self.parse(name)).lower()
+
+
 class Cloud(msgspec.Struct, frozen=True, kw_only=True):
     """Everything specific to one cloud. Per-cluster functions take the cluster's name and settings.
 
@@ -107,6 +131,7 @@ class Cloud(msgspec.Struct, frozen=True, kw_only=True):
     subnet: str
     network_problems: Callable[[cloud.CloudSettings], Problems]
     tunnel: Tunnel | None = None
+    registry: Registry
     prices: Prices
     driver: Callable[[str, cloud.CloudSettings], Driver]
     controller_config: Callable[[str, cloud.CloudSettings, cloud.CloudOutputs | None], str]

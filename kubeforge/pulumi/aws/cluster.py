@@ -81,6 +81,7 @@ class AwsCluster(pulumi.ComponentResource):
         self._security_groups = self._create_security_groups()
         self._instance_profile = self._create_control_plane_profile(backup_target)
         self._ssm_profile = self._create_ssm_profile() if settings.access.mode == "ssm" else None
+        self._worker_profile = self._create_worker_profile() if settings.registries else self._ssm_profile
         key = aws.ec2.KeyPair(
             name,
             key_name=f"kubeforge-{name}",
@@ -287,6 +288,20 @@ class AwsCluster(pulumi.ComponentResource):
             policy=permissions.control_plane_policy(self.name, backup_target),
             opts=self._child_options(),
         )
+        return self._create_node_profile(name, role)
+
+    def _create_worker_profile(self) -> aws.iam.InstanceProfile:
+        name = f"{self.name}-workers"
+        role = aws.iam.Role(
+            name, assume_role_policy=permissions.MAY_ASSUME, tags=self._tags, opts=self._child_options()
+        )
+        return self._create_node_profile(name, role)
+
+    def _create_node_profile(self, name: str, role: aws.iam.Role) -> aws.iam.InstanceProfile:
+        """Grant a role what every node needs, and create its instance profile."""
+        if self._settings.registries:
+            policy = permissions.pull_policy(self._settings.registries)
+            aws.iam.RolePolicy(f"{name}-registries", role=role.id, policy=policy, opts=self._child_options())
         if self._settings.access.mode == "ssm":
             self._attach_ssm_policy(f"{name}-sessions", role)
         return aws.iam.InstanceProfile(name, role=role.name, tags=self._tags, opts=self._child_options())
@@ -327,7 +342,8 @@ class AwsCluster(pulumi.ComponentResource):
         self, spec: cloud_layout.PlannedMachine, image: Any, key: aws.ec2.KeyPair
     ) -> aws.ec2.Instance:
         is_public = self._settings.access.is_public(node=spec.is_node)
-        profile = self._instance_profile if spec.group == "control_plane" else self._ssm_profile
+        node_profiles = {"control_plane": self._instance_profile, "workers": self._worker_profile}
+        profile = node_profiles.get(spec.group, self._ssm_profile)
         user_data = BASTION_USER_DATA if spec.group == "bastion" else None
         if self._settings.access.mode == "ssm":
             user_data = tables.agent_user_data(self._settings.region, _ARCHITECTURES[spec.architecture])

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Any
 
 from control_plane.lib.s3 import bucket
+from kubeforge.config.providers import aws as known
 from kubeforge.pulumi.aws.tables import cluster_tag
 
 #: What the cloud-controller-manager and the CSI driver's controller do on a control-plane machine.
@@ -113,6 +115,20 @@ def _backup_statements(target: str) -> list[dict[str, Any]]:
             "Resource": f"arn:*:s3:::{name}/{prefix}*",
         },
     ]
+
+
+def pull_policy(registries: Sequence[str]) -> str:
+    """Return the IAM policy, as JSON, that allows pulling images from these ECR registries."""
+    repositories = [
+        "arn:*:ecr:{region}:{account}:repository/*".format_map(known.CLOUD.registry.parse(registry))
+        for registry in registries
+    ]
+    actions = ["ecr:BatchCheckLayerAvailability", "ecr:BatchGetImage", "ecr:GetDownloadUrlForLayer"]
+    statements = [
+        {"Effect": "Allow", "Action": ["ecr:GetAuthorizationToken"], "Resource": "*"},
+        {"Effect": "Allow", "Action": actions, "Resource": repositories},
+    ]
+    return json.dumps({"Version": "2012-10-17", "Statement": statements}, sort_keys=True)
 
 
 MAY_ASSUME = json.dumps(

@@ -8,6 +8,7 @@ from typing import Any
 import pulumi
 import pulumi_azure_native as azure
 
+from kubeforge.config.providers import azure as known
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.azure import permissions, tables
 from kubeforge.pulumi.azure.network import Network
@@ -112,13 +113,37 @@ class Access:
 
 
 def control_plane_identity(site: Site) -> azure.managedidentity.UserAssignedIdentity:
-    return azure.managedidentity.UserAssignedIdentity(
-        f"{site.name}-control-plane",
-        resource_name_="control-plane",
+    return _create_node_identity(site, "control-plane")
+
+
+def worker_identity(site: Site) -> azure.managedidentity.UserAssignedIdentity | None:
+    """Create the workers' identity, which they need only for private registries."""
+    return _create_node_identity(site, "workers") if site.settings.registries else None
+
+
+def _create_node_identity(site: Site, name: str) -> azure.managedidentity.UserAssignedIdentity:
+    """Create an identity that may pull images from the cluster's registries."""
+    identity = azure.managedidentity.UserAssignedIdentity(
+        f"{site.name}-{name}",
+        resource_name_=name,
         tags=site.tags,
         opts=site.below(),
         **site.location_arguments,
     )
+    for registry in site.settings.registries:
+        parts = known.CLOUD.registry.parse(registry)
+        roles = f"/subscriptions/{parts['subscription']}/providers/Microsoft.Authorization/roleDefinitions"
+        assignment_key = pulumi.Output.concat(registry.lower(), "/", identity.principal_id)
+        azure.authorization.RoleAssignment(
+            f"{site.name}-{name}-pulls-{parts['name'].lower()}",
+            role_assignment_name=assignment_key.apply(tables.uuid_of),
+            scope=registry,
+            principal_id=identity.principal_id,
+            principal_type="ServicePrincipal",
+            role_definition_id=f"{roles}/{permissions.PULL_ROLE}",
+            opts=site.below(),
+        )
+    return identity
 
 
 def grant_permissions(

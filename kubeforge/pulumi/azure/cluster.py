@@ -12,7 +12,7 @@ there, from priority 500.
 
 Azure always encrypts disks. Encryption at host is not requested, because a subscription must register for it
 first. The metadata service always requires its header. Only control-plane machines have an identity, so the
-others have no token to leak.
+others have no token to leak. With `registries`, workers have one that can only pull images.
 """
 
 from __future__ import annotations
@@ -116,6 +116,10 @@ class AzureCluster(pulumi.ComponentResource):
         self.network = Network(azure_site)
         access_rules = access.Access(azure_site, self.network)
         self._control_plane_identity = access.control_plane_identity(azure_site)
+        identities = {
+            "control_plane": self._control_plane_identity,
+            "workers": access.worker_identity(azure_site),
+        }
         load_balancer = (
             balancer.create_api_load_balancer(azure_site) if settings.api_load_balancer == "cloud" else None
         )
@@ -141,7 +145,7 @@ class AzureCluster(pulumi.ComponentResource):
                 azure_site,
                 spec,
                 self.interfaces[spec.name],
-                self._control_plane_identity,
+                identities.get(spec.group),
                 ssh_public_key.strip(),
             )
             for spec in planned_machines

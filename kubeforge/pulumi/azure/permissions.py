@@ -31,3 +31,6 @@ NETWORK_ACTIONS = tuple(
     for control_plane_action in CONTROL_PLANE_ACTIONS
     if control_plane_action.startswith("Microsoft.Network/virtualNetworks/")
 )
+
+#: The ID of the built-in role AcrPull.
+PULL_ROLE = "7f951dda-4ed3-4680-a7ca-43fe172d538d"

@@ -100,10 +100,10 @@ def create_virtual_machine(
     site: Site,
     one: cloud_layout.PlannedMachine,
     card: azure.network.NetworkInterface,
-    identity: azure.managedidentity.UserAssignedIdentity,
+    identity: azure.managedidentity.UserAssignedIdentity | None,
     ssh_key: str,
 ) -> azure.compute.VirtualMachine:
-    """Create a VM. Only control-plane machines get `identity`."""
+    """Create a VM, with a managed identity if there is one."""
     control_plane = one.group == "control_plane"
     # Bastion and HAProxy machines of earlier releases have an explicit disk size, which they keep.
     ignored_changes = (
@@ -155,7 +155,7 @@ def create_virtual_machine(
         identity=azure.compute.VirtualMachineIdentityArgs(
             type="UserAssigned", user_assigned_identities=[identity.id]
         )
-        if control_plane
+        if identity is not None
         else None,
         security_profile=_security_profile(one),
         tags=site.tags if one.is_node else site.settings.tags,

@@ -7,7 +7,8 @@
 
 Subnets are regional, so one public subnet, one private subnet and one Cloud NAT serve the machines in all
 zones. Google always encrypts disks. Only control-plane machines have a service account, for the
-cloud-controller-manager, so pods on other nodes cannot obtain a token.
+cloud-controller-manager, so pods on other nodes cannot obtain its token. With `registries`, workers have one
+that can only pull images.
 
 The API has a passthrough load balancer: firewall rules see the client's address, and a control-plane machine
 that connects to the load balancer reaches itself.
@@ -97,6 +98,12 @@ class GcpCluster(pulumi.ComponentResource):
             address=self._create_static_address,
         )
         self._service_account = self._create_control_plane_account()
+        self._worker_account = (
+            self._create_worker_account()
+            if any(spec.registry_access and spec.group == "workers" for spec in planned_machines)
+            else None
+        )
+        self._allow_pulls("control-plane", self._service_account)
         image_keys = sorted({(spec.architecture, spec.image) for spec in planned_machines})
         images = {
             (architecture, image): self._resolve_image(architecture, image)
@@ -201,7 +208,7 @@ class GcpCluster(pulumi.ComponentResource):
         gcp.projects.IAMMember(
             name, project=account.project, role=role.name, member=member, opts=self._child_options()
         )
-        # Attaching a disk requires acting as the machine's service account. Workers have none.
+        # Attaching a disk requires acting as the machine's service account.
         gcp.serviceaccount.IAMMember(
             name,
             service_account_id=account.name,
@@ -212,6 +219,52 @@ class GcpCluster(pulumi.ComponentResource):
         if self._network.project != self._project:
             self._grant_in_host_project(account, member)
         return account
+
+    def _create_worker_account(self) -> gcp.serviceaccount.Account:
+        name = f"{self.name}-workers"
+        account = gcp.serviceaccount.Account(
+            name,
+            account_id=tables.truncate_name(f"kf-workers-{self.name}", 30),
+            display_name=f"Workers of {self.name}",
+            project=self._project,
+            opts=self._child_options(),
+        )
+        # The control plane attaches disks to the workers.
+        gcp.serviceaccount.IAMMember(
+            name,
+            service_account_id=account.name,
+            role="roles/iam.serviceAccountUser",
+            member=pulumi.Output.concat("serviceAccount:", self._service_account.email),
+            opts=self._child_options(),
+        )
+        self._allow_pulls("workers", account)
+        return account
+
+    def _allow_pulls(self, holder: str, account: gcp.serviceaccount.Account) -> None:
+        for registry in self._settings.registries:
+            parts = known.CLOUD.registry.parse(registry)
+            gcp.artifactregistry.RepositoryIamMember(
+                f"{self.name}-{holder}-{registry}",
+                project=parts["project"],
+                location=parts["location"],
+                repository=parts["repository"],
+                role="roles/artifactregistry.reader",
+                member=pulumi.Output.concat("serviceAccount:", account.email),
+                opts=self._child_options(),
+            )
+
+    def _instance_account(
+        self, spec: cloud_layout.PlannedMachine
+    ) -> gcp.compute.InstanceServiceAccountArgs | None:
+        """Return a machine's service account and scopes, which Google changes only while it is stopped."""
+        scopes = [permissions.PULL_SCOPE] if spec.registry_access else []
+        if spec.group == "control_plane":
+            return gcp.compute.InstanceServiceAccountArgs(
+                email=self._service_account.email, scopes=[permissions.SCOPE, *scopes]
+            )
+        if scopes and self._worker_account is not None:
+            return gcp.compute.InstanceServiceAccountArgs(email=self._worker_account.email, scopes=scopes)
+        return None
 
     def _grant_in_host_project(self, account: gcp.serviceaccount.Account, member: pulumi.Output[str]) -> None:
         """Grant permissions in a Shared VPC's host project, which holds the Services' firewall rules."""
@@ -284,11 +337,7 @@ class GcpCluster(pulumi.ComponentResource):
                 # Unlike `metadata_startup_script`, this key changes without replacing the machine.
                 **({"startup-script": bastion.BOOT_SCRIPT} if spec.group == "bastion" else {}),
             },
-            service_account=gcp.compute.InstanceServiceAccountArgs(
-                email=self._service_account.email, scopes=[permissions.SCOPE]
-            )
-            if spec.group == "control_plane"
-            else None,
+            service_account=self._instance_account(spec),
             # Bare metal and some Arm series do not support Shielded VM and would reject the machine.
             shielded_instance_config=gcp.compute.InstanceShieldedInstanceConfigArgs(
                 enable_secure_boot=True, enable_vtpm=True, enable_integrity_monitoring=True

@@ -35,6 +35,8 @@ NETWORK_PERMISSIONS = tuple(
     if control_plane_permission.split(".")[1] in ("firewalls", "globalOperations", "networks", "subnetworks")
 )
 SCOPE = "https://www.googleapis.com/auth/compute"
+#: The narrowest scope with which Artifact Registry serves images.
+PULL_SCOPE = "https://www.googleapis.com/auth/devstorage.read_only"
 
 
 def role_id(name: str, account: str) -> str:

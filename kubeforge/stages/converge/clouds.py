@@ -1,9 +1,11 @@
-"""Builds the cloud-controller-manager's configuration from the settings and the stack's outputs.
+"""Builds the configuration of the cloud-controller-manager and of the kubelet's credential provider.
 
 Source: the formats that each provider in `control_plane.cloud_controller_manager.providers` reads.
 """
 
 from __future__ import annotations
+
+from typing import Any
 
 import yaml
 
@@ -15,3 +17,19 @@ def render_cloud_config(settings: schema.ClusterSettings, outputs: cloud.CloudOu
     if provider := providers.CLOUDS.get(settings.provider):
         return provider.controller_config(settings.name, settings.cloud, outputs)
     return yaml.safe_dump(metal.cloud_config(settings.metal_load_balancer), sort_keys=False)
+
+
+def credential_providers(settings: schema.ClusterSettings) -> list[dict[str, Any]]:
+    """Return the kubelet's image credential providers for `cloud.registries`."""
+    provider = providers.CLOUDS.get(settings.provider)
+    if provider is None or not settings.cloud.registries:
+        return []
+    return [
+        {
+            "name": "cloud-credential-provider",
+            "apiVersion": "credentialprovider.kubelet.k8s.io/v1",
+            "args": [settings.provider],
+            "matchImages": [provider.registry.image_prefix(name) for name in settings.cloud.registries],
+            "defaultCacheDuration": "1m",
+        }
+    ]

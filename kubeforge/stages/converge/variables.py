@@ -388,6 +388,8 @@ def host_variables(
     if hybrid.is_outside_cloud(machine):
         result["kubelet_cloud_provider"] = ""
         result["kubeforge_provider_id"] = hybrid.provider_id(inventory.settings.name, machine.name)
+    elif machine in inventory.cluster and (plugins := clouds.credential_providers(inventory.settings)):
+        result["kubelet_credential_providers"] = plugins
     cluster = identity.read(state)
     if cluster is not None:
         machine_identity = identity.machine_identity(

@@ -5,6 +5,7 @@ kubelet_node_labels: {}
 kubelet_node_taints: []
 kubelet_cloud_provider: ""
 kubelet_provider_id: ""
+kubelet_credential_providers: []
 kubelet_cluster_domain: cluster.local
 kubelet_resolver: /etc/resolv.conf
 kubelet_cgroup_driver: systemd

@@ -48,6 +48,11 @@ argument_specs:
         description: The provider ID, by which the cloud controller manager finds the machine.
         type: str
         default: ""
+      kubelet_credential_providers:
+        description: The providers of a CredentialProviderConfig, whose programs are next to the kubelet.
+        type: list
+        elements: dict
+        default: []
       kubelet_cluster_dns:
         description: The address of the cluster DNS server for pods.
         type: str

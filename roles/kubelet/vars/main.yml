@@ -1,9 +1,12 @@
 ---
+__kubelet_providers_path: /var/lib/kubelet/credential-providers.yaml
 __kubelet_flags:
   bootstrap-kubeconfig: /etc/kubernetes/bootstrap-kubelet.conf
   cloud-provider: "{{ kubelet_cloud_provider or none }}"
   config: /var/lib/kubelet/config.yaml
   hostname-override: "{{ kubelet_node_name }}"
+  image-credential-provider-bin-dir: "{{ kubelet_program | dirname if kubelet_credential_providers else none }}"
+  image-credential-provider-config: "{{ __kubelet_providers_path if kubelet_credential_providers else none }}"
   kubeconfig: /etc/kubernetes/kubelet.conf
   legacy-container-hash: "{{ kubelet_legacy_container_hash or none }}"
   node-ip: "{{ kubelet_node_ip }}"

@@ -63,6 +63,7 @@ class Cloud(msgspec.Struct, frozen=True, kw_only=True):
     arm_size: str
     gpu_size: str
     other_size: str
+    registry: str
     images: tuple[str, str]
     site: Site
 
@@ -78,6 +79,7 @@ VALUES = {
         arm_size="m7g.large",
         gpu_size="g4dn.xlarge",
         other_size="t3.small",
+        registry="123456789012.dkr.ecr.eu-central-1.amazonaws.com",
         images=("ami-00000000000000001", "ami-00000000000000003"),
         site=Site(
             network="vpc-1",
@@ -95,6 +97,7 @@ VALUES = {
         arm_size="t2a-standard-2",
         gpu_size="g2-standard-4",
         other_size="e2-small",
+        registry="europe-west3-docker.pkg.dev/images-1/shop",
         images=("projects/images-1/global/images/base", "projects/images-1/global/images/gpu"),
         site=Site(
             network="projects/host-1/global/networks/shared",
@@ -112,6 +115,7 @@ VALUES = {
         arm_size="Standard_D2ps_v6",
         gpu_size="Standard_NC4as_T4_v3",
         other_size="Standard_D2s_v5",
+        registry=_HUB.replace("Network", "ContainerRegistry/registries/shop"),
         images=("/communityGalleries/example/images/base", "example:gpu:gen2:latest"),
         site=Site(
             network=f"{_HUB}/virtualNetworks/shared",
@@ -171,6 +175,8 @@ def features(cloud: str, site: Site | None = None, plugin: str = _PLUGINS[0]) ->
         # These two apply only to the bastion, HAProxy machines or nodes that are created later.
         "image": _switch({"cloud.image": values.images[0]}, "kept"),
         "debian 12": _switch({"cloud.debian_release": 12}, "kept"),
+        # The simulations cannot change the identity of an existing machine.
+        "registries": _switch({"cloud.registries": [values.registry]}, "kept"),
         "cni plugin": _switch({"network.plugin": plugin}),
         # Zones can only be appended, which `Walk.settings` does.
         "zones": _switch({"cloud.zones": values.zones}, "kept"),

@@ -47,6 +47,8 @@ _GROUP = re.compile(r"[-\w.()]{0,89}[-\w()]")
 _ARM = re.compile(r"Standard_[A-Z]\d+p\w*", re.IGNORECASE)
 #: So many others are made before a new role is known everywhere.
 _LATE = 3
+#: AcrPull.
+_BUILT_IN_ROLES = ("/7f951dda-4ed3-4680-a7ca-43fe172d538d",)
 #: The size of Debian's images in GiB.
 _DEBIAN_DISK = 30
 #: What makes a resource anew, besides names and place. Source: the provider's schema (willReplaceOnChanges).
@@ -308,7 +310,8 @@ class AzureAccount:
 
     def _make_RoleAssignment(self, requested: Properties) -> tuple[str, Properties]:
         role = requested["roleDefinitionId"]
-        if role not in self.other_resources or self._created_count < self._roles[role] + _LATE:
+        is_known = role in self.other_resources and self._created_count >= self._roles[role] + _LATE
+        if not is_known and not role.endswith(_BUILT_IN_ROLES):
             raise CloudRejection(
                 f'Code="RoleDefinitionDoesNotExist" The role definition {role} does not exist.'
             )

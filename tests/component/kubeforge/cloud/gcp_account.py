@@ -132,7 +132,7 @@ class GcpAccount:
             make: Callable[[Properties], tuple[str, Properties]] = getattr(self, f"_make_{type_name}")
             identity, outputs = make(inputs)
             # A member is added to a role's others: once more changes nothing.
-            if identity in self.other_resources and type_name != "IAMMember":
+            if identity in self.other_resources and type_name not in ("IAMMember", "RepositoryIamMember"):
                 raise CloudRejection(f"Error 409: {identity} already exists")
             if type_name != "Service":
                 self.other_resources[identity] = {**inputs, **outputs}
@@ -271,6 +271,13 @@ class GcpAccount:
         if role.startswith("projects/") and not role.startswith(f"projects/{scope}/"):
             raise CloudRejection(f"Error 400: Role {role} is not supported for this resource., badRequest")
         return f"{scope}/{role}/{inputs['member']}", {}
+
+    def _make_RepositoryIamMember(self, inputs: Properties) -> tuple[str, Properties]:
+        email = inputs["member"].removeprefix("serviceAccount:")
+        if f"projects/{PROJECT}/serviceAccounts/{email}" not in self.other_resources:
+            raise CloudRejection(f"Error 400: Service account {email} does not exist., badRequest")
+        path = "projects/{project}/locations/{location}/repositories/{repository}/{role}/{member}"
+        return path.format_map(inputs), {}
 
     # -- Compute Engine
 

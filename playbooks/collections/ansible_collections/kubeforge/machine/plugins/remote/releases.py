@@ -46,6 +46,7 @@ WRITTEN = (
     "/etc/haproxy/haproxy.cfg",
     "/etc/keepalived/keepalived.conf",
     "/var/lib/kubelet/config.yaml",
+    "/var/lib/kubelet/credential-providers.yaml",
 )
 """Paths that the roles write to. Files there without our signature are third-party."""
 UNSIGNED = ("/etc/kubernetes/cloud.conf",)

@@ -1,0 +1,1 @@
+"""The kubelet's image credential provider for the private registries of AWS, Google Cloud and Azure."""
