@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from kubeforge.config import cloud_layout
+from kubeforge.config import cloud, cloud_layout
+from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import automation, provider
 
 
@@ -70,3 +72,16 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
 
     monkeypatch.setattr(provider.StackProvider, "_stack", open_fake_stack)
     return fake_stack
+
+
+def stack_provider(directory: Path, name: str, controllers: int, workers: int) -> provider.StackProvider:
+    settings = cloud.CloudSettings(
+        region="europe-west3",
+        control_plane=cloud.ControlPlaneMachines(count=controllers),
+        pools=(cloud.NodePool(name="work", count=workers),),
+        access=cloud.AccessSettings(mode="public"),
+    )
+    provision_settings: Any = interface.ProvisionSettings(
+        provider=name, cluster_name="prod", state_dir=directory, cloud=settings
+    )
+    return provider.StackProvider(provision_settings, wait=lambda arguments, machine: None)

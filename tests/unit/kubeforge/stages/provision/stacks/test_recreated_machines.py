@@ -11,9 +11,8 @@ import pytest
 from kubeforge.inventory import clouds
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import provider
-from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress
+from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress, stack_provider
 from tests.unit.kubeforge.stages.provision.stacks.fake_stack import stack as stack
-from tests.unit.kubeforge.stages.provision.stacks.test_stack_machines import stack_provider
 
 
 def identities(cluster: provider.StackProvider) -> dict[str, str]:

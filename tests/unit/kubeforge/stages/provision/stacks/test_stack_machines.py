@@ -9,26 +9,12 @@ from typing import Any
 import paramiko
 import pytest
 
-from kubeforge.config import cloud
 from kubeforge.pulumi.gcp import stack as gcp
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.stacks import automation, interrupted_runs, provider
+from kubeforge.stages.provision.stacks import automation, interrupted_runs
 from kubeforge.state import local as states
-from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress
+from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress, stack_provider
 from tests.unit.kubeforge.stages.provision.stacks.fake_stack import stack as stack
-
-
-def stack_provider(directory: Path, name: str, controllers: int, workers: int) -> provider.StackProvider:
-    settings = cloud.CloudSettings(
-        region="europe-west3",
-        control_plane=cloud.ControlPlaneMachines(count=controllers),
-        pools=(cloud.NodePool(name="work", count=workers),),
-        access=cloud.AccessSettings(mode="public"),
-    )
-    provision_settings: Any = interface.ProvisionSettings(
-        provider=name, cluster_name="prod", state_dir=directory, cloud=settings
-    )
-    return provider.StackProvider(provision_settings, wait=lambda arguments, machine: None)
 
 
 def test_control_plane_machines_are_deleted_only_by_name_unlike_workers(tmp_path: Path, stack: Stack) -> None:
