@@ -1,8 +1,13 @@
-"""Interprets the paths that users write."""
+"""Finds the user's directories, and interprets the paths that users write."""
 
 from __future__ import annotations
 
+import atexit
+import functools
 import os
+import pwd
+import shutil
+import tempfile
 from pathlib import Path
 
 
@@ -11,6 +16,23 @@ def expand_home(path: str | Path) -> Path:
     return Path(os.path.expanduser(path))
 
 
+def home() -> str:
+    """Return the user's home directory, also under cloud-init and systemd, which set no HOME."""
+    if directory := os.environ.get("HOME"):
+        return directory
+    try:
+        return pwd.getpwuid(os.getuid()).pw_dir
+    except KeyError:  # A container may run with a user ID that has no account.
+        return _temporary_home()
+
+
+@functools.cache
+def _temporary_home() -> str:
+    directory = tempfile.mkdtemp(prefix="kubeforge-home-")
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    return directory
+
+
 def cache_root() -> Path:
     """Return the directory of the user's cache, which all clusters and checkouts share."""
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kubeforge"
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path(home(), ".cache")) / "kubeforge"

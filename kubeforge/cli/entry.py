@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import atexit
 import gc
+import os
 import sys
 
 import typer
 
-from kubeforge import errors
+from kubeforge import errors, paths
 from kubeforge.cli import dev, error_reporting, help
 
 
@@ -20,6 +21,7 @@ def main() -> None:
     """Entry point of the program."""
     gc.set_threshold(20_000, 20, 100)  # most allocations are modules, which are never freed
     atexit.register(gc.freeze)  # skip garbage collection at exit
+    os.environ["HOME"] = paths.home()  # Helm, Pulumi, git and others need it.
     arguments = sys.argv[1:]
     sys.exit(error_reporting.run(_load_app(arguments), arguments))
 

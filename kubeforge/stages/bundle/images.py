@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, paths
 from kubeforge.stages.bundle import cache, oci, python_dependencies
 
 PAUSE = "localhost/kubeforge/pause:1"
@@ -101,7 +101,8 @@ def _compile_static_program(program: str, arch: str) -> bytes:
     with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory:
         output, source = Path(directory) / program, PROGRAMS / f"{program}.c"
         command = [*_compiler_command(arch), "-Os", "-static", "-s", "-o", str(output), str(source)]
-        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        environment = os.environ | {"HOME": paths.home()}  # Zig keeps its cache there.
+        result = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
         if result.returncode:
             raise errors.BundleError(
                 f"compiling {program} for {arch} failed: {(result.stderr.strip().splitlines() or ['?'])[-1]}",

@@ -1,11 +1,12 @@
 """Resolves the nodes' Python dependencies with uv, and downloads them with pip.
 
-Versions and hashes are pinned by `requirements/node.txt`. Both tools use the user's package index settings.
+Versions and hashes are pinned by `requirements/node.txt`. Both tools use pip's package index settings.
 """
 
 from __future__ import annotations
 
 import importlib.util
+import os
 import platform
 import re
 import shutil
@@ -18,7 +19,8 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, paths
+from kubeforge.stages.bundle import pip_settings
 
 _GLIBC_MINOR_VERSIONS = range(5, 29)
 """manylinux_2_5 to _2_28: the oldest supported system, Ubuntu 22.04, has glibc 2.35."""
@@ -124,7 +126,12 @@ def _pip_command() -> list[str]:
 
 
 def _run_command(command: list[str], description: str, stdin: str = "") -> str:
-    result = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    environment = {**os.environ, "HOME": paths.home()}
+    if command[0] != sys.executable:
+        command, environment = pip_settings.for_uv(command, environment)
+    result = subprocess.run(
+        command, input=stdin, capture_output=True, text=True, check=False, env=environment
+    )
     if result.returncode:
         lines = [
             line for line in result.stderr.splitlines() if line.strip() and not line.startswith("WARNING")
@@ -132,7 +139,8 @@ def _run_command(command: list[str], description: str, stdin: str = "") -> str:
         reason = lines[-1].strip() if lines else f"exit code {result.returncode}"
         raise errors.BundleError(
             f"{description} failed: {reason}",
-            hint="the admin host must reach the package index; pip's and uv's own settings are used",
+            hint="this computer must reach a Python package index; set https_proxy, or name a mirror in "
+            "pip.conf or PIP_INDEX_URL. With sudo, root's settings apply.",
         )
     return result.stdout
 
