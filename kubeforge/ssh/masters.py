@@ -22,7 +22,7 @@ import msgspec
 import paramiko
 
 from kubeforge.inventory import connection, model, ssh_config, ssh_options
-from kubeforge.ssh import login_errors, processes, sessions
+from kubeforge.ssh import jump_hosts, login_errors, processes, sessions
 
 IDLE_SECONDS = 60.0
 _MAX_IDLE_MASTERS = 512
@@ -245,7 +245,7 @@ def _log_in(machine: model.Machine, login: _Login, known_hosts: Path, timeout: f
     known_hosts.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not known_hosts.exists():
         known_hosts.touch(mode=0o600)
-    environment = _askpass_environment(login)
+    environment = _askpass_environment(login) | jump_hosts.ssh_environment()
     defaults = ["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=12"]
     if _has_slow_default_key_exchange(machine, login):
         defaults += ["-o", "KexAlgorithms=^curve25519-sha256"]

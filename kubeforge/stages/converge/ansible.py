@@ -25,7 +25,7 @@ import msgspec
 
 from kubeforge import child_processes, errors, resources
 from kubeforge.inventory import model, ssh_options
-from kubeforge.ssh import masters, processes
+from kubeforge.ssh import jump_hosts, masters, processes
 from kubeforge.stages.converge import events
 from kubeforge.state import local as states
 from kubeforge.state import run_logs
@@ -157,6 +157,7 @@ def run(
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("ANSIBLE_", "PYTHON"))}
     environment |= {
         **(secrets or {}),
+        **jump_hosts.ssh_environment(),
         "ANSIBLE_CONFIG": str(state.ansible_dir / "ansible.cfg"),
         "KUBEFORGE_EVENTS_FD": str(write_end),
         "LC_ALL": "en_US.UTF-8" if sys.platform == "darwin" else "C.UTF-8",

@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -316,3 +317,20 @@ def test_ansible_logs_in_with_an_alias_from_the_file_that_ansible_cfg_names(serv
     result = ansible.run("play.yml", state, 1, lambda event: None)
     ansible.drop_ssh_connections(state)
     assert not result.failures and (tmp_path / "reached").exists()
+
+
+@pytest.mark.parametrize("proxy", ["ProxyJump jump", "ProxyCommand ssh -F {config} -W %h:%p jump"])
+def test_closing_a_connection_keeps_others_through_the_same_jump_host(server, proxy):
+    server.start()
+    with tempfile.TemporaryDirectory(dir="/tmp") as sockets:
+        first = server.machine(
+            f"Host node1 node2\n{proxy.format(config=server.client_config)}\n{server.host_block('*')}"
+            f"IdentityFile {server.key}\nStrictHostKeyChecking accept-new\n"
+            f"UserKnownHostsFile {sockets}/keys\nControlMaster auto\nControlPath {sockets}/%n\n"
+        )
+        second = server.machine(server.client_config.read_text(), ansible_host="node2")
+        assert echo(server, first) == "hello"
+        with ssh.connect(second, server.known_hosts) as client:
+            masters.close_idle()
+            assert ssh.run(client, "cat", "hello").stdout == "hello"
+        assert server.logins() == 4
