@@ -6,14 +6,13 @@ pkg/kubelet/cm/{helpers_linux,qos_container_manager_linux}.go.
 
 from __future__ import annotations
 
+import mmap
 from collections.abc import Iterable
 from fractions import Fraction
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from control_plane.api import v1
 from control_plane.node.kubelet import pod_util, resource_conversion
-
-_PAGE: Final = 4096
 
 
 class Protection(NamedTuple):
@@ -50,7 +49,8 @@ def container_cgroup_settings(
         # The pod's cgroup throttles the container.
         return settings
     if factor is not None and (request != limit or not request):
-        memory_high = int(request + ((limit or allocatable) - request) * factor) // _PAGE * _PAGE
+        memory_high = int(request + ((limit or allocatable) - request) * factor)
+        memory_high -= memory_high % mmap.PAGESIZE  # Some aarch64 kernels have pages of 16 or 64 KiB.
         if memory_high > request:
             settings["memory.high"] = str(memory_high)
     return settings

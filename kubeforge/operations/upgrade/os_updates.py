@@ -16,13 +16,21 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.state import local as states
 
 PLAYBOOK = "playbooks/updates.yml"
-NEEDS_REBOOT_SCRIPT = """
+NEEDS_REBOOT_SCRIPT = r"""
 systemd-detect-virt --quiet --container && exit 1
 [ -e /run/reboot-required ] && exit 0
 command -v linux-version >/dev/null || exit 1
-[ "$(linux-version list | linux-version sort | tail -n 1)" != "$(uname -r)" ]
+flavor() { echo "$1" | sed -E 's/^[^-]*(-([0-9][^-]*|rc[0-9]+|rpi[0-9]+))*-?//'; }
+running=$(uname -r)
+newest=$(for kernel in "$running" $(linux-version list); do
+  [ "$(flavor "$kernel")" = "$(flavor "$running")" ] && echo "$kernel"
+done | linux-version sort | tail -n 1)
+[ "$newest" != "$running" ]
 """
-"""Succeeds if the distribution requests a reboot or a newer kernel is installed."""
+"""Succeeds if the distribution requests a reboot, or a newer kernel of the running flavor is installed.
+
+Raspberry Pi OS installs the flavors rpi-v8 and rpi-2712, and each model boots only one of them.
+"""
 
 
 def run(

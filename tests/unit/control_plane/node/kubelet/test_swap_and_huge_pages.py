@@ -150,3 +150,12 @@ async def test_parent_cgroups_get_sum_of_pod_memory_protection(tmp_path: Path) -
     await manager.update_qos_cgroup(("kubepods",), limits)
     assert (tmp_path / "kubepods/memory.min").read_text() == str(1 << 20)
     assert (tmp_path / "kubepods/memory.low").read_text() == str(5 << 20)
+
+
+def test_memory_high_is_a_multiple_of_the_machines_page_size(monkeypatch):
+    monkeypatch.setattr("mmap.PAGESIZE", 65536)
+    container = {"name": "c", "resources": {"requests": {"memory": "1Mi"}, "limits": {"memory": "2Mi"}}}
+    settings = memory_qos.container_cgroup_settings(
+        {"spec": {"containers": [container]}}, container, factor=0.9, tiered=False, allocatable=0
+    )
+    assert settings["memory.high"] == str(30 * 65536)
