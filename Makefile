@@ -17,8 +17,14 @@ export E2E_IMAGE ?= $(IMAGE)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+# `make up` needs no development tools. Where they are installed already, they are kept up to date too.
+RUNTIME_STAMP := $(if $(wildcard $(STAMP)),$(STAMP),$(VENV)/.runtime)
 CONSTRAINTS := --constraints scripts/constraints.txt
+# uv with pip's settings, such as a mirror.
+UV := $(BIN)/python -P kubeforge/stages/bundle/pip_settings.py $(BIN)/uv
+SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
 APT_STAMP := .cache/.apt
+COMMA := ,
 export PATH := $(CURDIR)/.cache/bin:$(PATH)
 # Container images like to set this; each process, and tests start thousands, would then compile everything it imports again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -33,15 +39,23 @@ help:  ## lists these targets
 	@{ grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/'; \
 		awk -F '"' '/^\[/ { name = substr($$0, 2, length($$0) - 2) } /^about = / { print name "\t " $$2 }' tests/suites.toml; } | expand -t 24
 
-$(STAMP): pyproject.toml scripts/constraints.txt
-	@command -v $(PYTHON) >/dev/null || { echo "python3 3.11 to 3.14 is needed"; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 to 3.14 is needed; set PYTHON=..."; exit 1; }
-	@$(PYTHON) -m venv $(VENV) 2>/dev/null || { apt-get update -qq; apt-get install -y -qq --no-install-recommends python3-venv >/dev/null && $(PYTHON) -m venv $(VENV); }
-	@$(BIN)/pip install --quiet --disable-pip-version-check uv==0.13.8
-	@$(BIN)/uv pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt $(CONSTRAINTS) -e '.[node,dev]'
-	@touch $@
+# Creates the virtual environment, and installs the requirement in the argument into it.
+define install_venv
+@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 to 3.14 is needed; set PYTHON=..."; exit 1; }
+@$(PYTHON) -c 'import ensurepip' 2>/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends python3-venv >/dev/null; }
+@$(PYTHON) -m venv $(VENV)
+@$(BIN)/pip install --quiet --disable-pip-version-check uv==0.13.8
+@$(UV) pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt $(CONSTRAINTS) -e '$(1)'
+@touch $@
+endef
 
-venv: $(STAMP)  ## the virtual environment with both packages
+$(STAMP): pyproject.toml scripts/constraints.txt
+	$(call install_venv,.[node$(COMMA)dev])
+
+$(VENV)/.runtime: pyproject.toml scripts/constraints.txt
+	$(call install_venv,.)
+
+venv: $(STAMP)  ## the development environment, with the linters and test tools; users run ./install.sh
 
 $(APT_STAMP): scripts/test-packages.sh
 	@mkdir -p .cache
@@ -73,16 +87,16 @@ PULUMI := github.com/pulumi/pulumi
 	@bash scripts/build-go-program.sh scripts/pulumi-engine $(PULUMI)/pkg/v3/cmd/pulumi $(CURDIR)/$@ \
 		-X $(PULUMI)/sdk/v3/go/common/version.Version=$$(sed -nE 's|^\t$(PULUMI)/sdk/v3 (v[^ ]+).*|\1|p' scripts/pulumi-engine/go.mod)
 
-up: $(STAMP)  ## six local machines and a highly available cluster on them
+up: $(RUNTIME_STAMP)  ## six local machines and a highly available cluster on them
 	$(BIN)/kubeforge up -i "$(INVENTORY)"
 
-down: $(STAMP)  ## removes the local cluster and its machines
+down: $(RUNTIME_STAMP)  ## removes the local cluster and its machines
 	$(BIN)/kubeforge down -i "$(INVENTORY)" --yes
 
-status: $(STAMP)  ## machines, nodes and services of the local cluster
+status: $(RUNTIME_STAMP)  ## machines, nodes and services of the local cluster
 	$(BIN)/kubeforge status -i "$(INVENTORY)"
 
-plan: $(STAMP)  ## what `make up` would change
+plan: $(RUNTIME_STAMP)  ## what `make up` would change
 	$(BIN)/kubeforge plan -i "$(INVENTORY)"
 
 lint-quick: $(STAMP)
@@ -114,7 +128,7 @@ release: $(STAMP)  ## builds the wheels, the sdist, the collection, the manual, 
 # pip-audit takes one version of each package, and the three files may differ.
 audit: $(STAMP)  ## checks the pinned packages for known vulnerabilities; needs internet access
 	@code=0; for pins in requirements/*.txt scripts/constraints.txt; do echo "== $$pins"; \
-		$(BIN)/uv tool run --quiet --python $(BIN)/python $(CONSTRAINTS) pip-audit --strict --disable-pip --no-deps \
+		$(UV) tool run --quiet --python $(BIN)/python $(CONSTRAINTS) pip-audit --strict --disable-pip --no-deps \
 			--progress-spinner off --requirement $$pins || code=1; \
 	done; exit $$code
 
@@ -202,11 +216,11 @@ bench: $(STAMP) $(if $(filter 0,$(shell id -u)),$(APT_STAMP)) .cache/bin/kubectl
 	@$(BIN)/python benchmarks/compare.py --peers $(PEERS) $(BENCH)
 
 mutate: $(STAMP) $(CLIENTS)  ## how many of 60 seeded one-line bugs the tests catch; MUTATE="--count 5 --seed 2 --areas restore"
-	@$(BIN)/uv tool run --quiet --python $(BIN)/python $(CONSTRAINTS) --from cosmic-ray python -P scripts/mutate.py $(MUTATE)
+	@$(UV) tool run --quiet --python $(BIN)/python $(CONSTRAINTS) --from cosmic-ray python -P scripts/mutate.py $(MUTATE)
 
 FUZZ_SECONDS ?= 120
 fuzz: $(STAMP)  ## fuzzes our parsers with atheris; FUZZ="http2 cel" selects targets, FUZZ_SECONDS is the time for each
-	@$(BIN)/uv pip install --quiet --python $(BIN)/python atheris==3.0.0
+	@$(UV) pip install --quiet --python $(BIN)/python atheris==3.0.0
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(FUZZ)
 
 clean:  ## removes the virtual environment and the linters' caches; `make down` removes the cluster

@@ -160,7 +160,9 @@
           - /etc/systemd/system/*.service
           - /etc/systemd/system/cluster-backup.timer
           - /etc/systemd/system/*.service.d/*.conf
+          - /usr/local/bin/crictl
           - /usr/local/bin/ctr
+          - /usr/local/bin/kubectl
           - /usr/local/bin/etcd[cu]tl
         users: [etcd]
         group: kubernetes

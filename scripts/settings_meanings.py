@@ -90,6 +90,10 @@ SECTIONS = (
             "manage_firewall": (
                 "Opens the cluster's ports in each machine's [host firewall](ports.md#host-firewalls)."
             ),
+            "allow_untested_os": (
+                "Accepts [derivatives and other releases](install.md#derivatives) of Debian and Ubuntu, "
+                "with a warning."
+            ),
             "metrics_server": (
                 "Serves the metrics API for `kubectl top` and the HPA. Disable it to install your own."
             ),

@@ -6,17 +6,20 @@ that do not need it take to run.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import datetime
+import functools
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 import typer
 
 from kubeforge import errors, progress
-from kubeforge.cli import inventories, live, output
+from kubeforge.cli import error_reporting, inventories, live, output, sudo_user
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
 from kubeforge.inventory import clouds, load, model, setting_warnings
@@ -37,10 +40,23 @@ def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.Cluste
     Values that an earlier release accepted do not lock users out of their cluster. A command that applies the
     inventory must therefore also call `load.reject_invalid_values`.
 
-    Raises: errors.ConfigError.
+    Raises: errors.ConfigError, errors.StateError.
     """
     inventory = load.load(inventories.sources_or_default(given), strict=False)
-    return inventory, states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
+    state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
+    try:  # A state that cannot be read must not be taken for a missing one.
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            os.listdir(state.root)
+    except PermissionError as error:
+        raise error_reporting.access_error(error) from error
+    if "SUDO_UID" in os.environ:
+        _return_state_at_exit(state.root.parent)
+    return inventory, state
+
+
+@functools.cache
+def _return_state_at_exit(directory: Path) -> None:
+    atexit.register(sudo_user.return_state, directory)
 
 
 def print_warnings(warnings: Iterable[str]) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import os
+import shlex
 import sys
 import time
 import traceback
@@ -58,14 +60,40 @@ def run(app: typer.Typer, arguments: list[str]) -> int:
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
             _print_error(errors.KubeforgeError(str(error), hint="free some disk space on this computer"))
             return 1
-        path = _write_traceback()
+        if isinstance(error, OSError) and error.filename and error.errno in (errno.EACCES, errno.EROFS):
+            _print_error(access_error(error))
+            return errors.StateError.exit_code
+        try:
+            attachment = str(_write_traceback())
+        except OSError:
+            attachment = "this output"
+            stderr.print("".join(traceback.format_exception(error)), markup=False, soft_wrap=True)
         stderr.print(f"error: {type(error).__name__}: {error}", markup=False, soft_wrap=True)
         stderr.print(
-            f"hint: this is a bug in KubeForge; please report it and attach {path}",
+            f"hint: this is a bug in KubeForge; please report it and attach {attachment}",
             markup=False,
             soft_wrap=True,
         )
         return 1
+
+
+def access_error(error: OSError) -> errors.StateError:
+    """Explain a file that this user may not read or write, usually because root created it."""
+    path = Path(os.path.abspath(str(error.filename)))
+    existing = next(candidate for candidate in (path, *path.parents) if os.path.exists(candidate))
+    if error.errno == errno.EROFS:
+        hint = "use a writable directory; XDG_CACHE_HOME moves the cache"
+    elif existing.stat().st_uid == os.geteuid():
+        hint = f"check the permissions of {existing}"
+    else:
+        hint = f"{existing} belongs to another user; run the command with sudo"
+        # Only directories that KubeForge itself creates are safe to hand over.
+        ours = (".kubeforge", cache.default_root())
+        for directory in (existing, *existing.parents):
+            if directory.name in ours or directory in ours:
+                hint += f", or take it over with: sudo chown -R $(id -u) {shlex.quote(str(directory))}"
+                break
+    return errors.StateError(f"cannot use {path}: {error.strerror}", hint=hint)
 
 
 def _report_interrupt() -> int:

@@ -1,13 +1,16 @@
-"""The inventory and vault options, shared by every command that reads an inventory."""
+"""The inventory and password options, shared by every command that reads an inventory."""
 
 from __future__ import annotations
 
 import functools
+import getpass
 import inspect
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from kubeforge import errors
@@ -57,6 +60,13 @@ _OPTIONS: dict[str, tuple[Any, Any]] = {
         ],
         False,
     ),
+    "ask_become_pass": (
+        Annotated[
+            bool,
+            typer.Option("--ask-become-pass", "-K", help="Prompt for the sudo password of the machines."),
+        ],
+        False,
+    ),
 }
 
 
@@ -71,6 +81,8 @@ def with_inventory_options(verb: Callable[..., None]) -> Callable[..., None]:
         sources = sources_from_options(
             kwargs.pop("inventory"), kwargs.pop("vault_password_file"), kwargs.pop("ask_vault_pass") or None
         )
+        if kwargs.pop("ask_become_pass"):
+            sources = msgspec.structs.replace(sources, become_password=_ask_become_password())
         verb(**kwargs, inventory=sources)
 
     options = [
@@ -84,6 +96,16 @@ def with_inventory_options(verb: Callable[..., None]) -> Callable[..., None]:
     ]
     run_with_sources.__signature__ = signature.replace(parameters=[*parameters, *options])  # type: ignore[attr-defined]
     return run_with_sources
+
+
+def _ask_become_password() -> str:
+    """Prompt on the terminal, or else read a line from the standard input."""
+    password = getpass.getpass("sudo password: ") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\n")
+    if not password:
+        raise errors.UsageError(
+            "-K got no password", hint="type it, pipe it in, or set ansible_become_password in the inventory"
+        )
+    return password
 
 
 def sources_from_options(
@@ -106,12 +128,7 @@ def sources_or_default(given: model.Sources | None) -> model.Sources:
         return given
     for name in DEFAULTS:
         if Path(name).is_file():
-            vault_sources = given or model.Sources(paths=())
-            return model.Sources(
-                paths=(name,),
-                vault_password_files=vault_sources.vault_password_files,
-                ask_vault_password=vault_sources.ask_vault_password,
-            )
+            return msgspec.structs.replace(given or model.Sources(paths=()), paths=(name,))
     raise errors.ConfigError(
         [f"no inventory found: none of {', '.join(DEFAULTS)} exists"],
         hint="name one with -i, or create one with: kubeforge init",

@@ -16,6 +16,7 @@ from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
 from kubeforge.operations import users
+from kubeforge.stages.pki import kubeconfig_merge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.state import local as states
 
@@ -56,8 +57,29 @@ def kubeconfig(
             "server, but cannot be revoked.",
         ),
     ] = False,
+    merge: Annotated[
+        bool,
+        typer.Option(
+            "--merge",
+            help="Add the admin's credentials to ~/.kube/config, or to the first file in KUBECONFIG, and "
+            "switch to that context.",
+        ),
+    ] = False,
+    context: Annotated[
+        str,
+        typer.Option(
+            "--context",
+            metavar="NAME",
+            help="With --merge, the name of the context. Default: the cluster's name.",
+            show_default=False,
+        ),
+    ] = "",
 ) -> None:
-    """Print the admin kubeconfig, or issue, list and revoke kubeconfigs for users."""
+    """Print or merge the admin kubeconfig, or issue, list and revoke kubeconfigs for users."""
+    if merge and (path or user or revoke or everybody):
+        raise typer.BadParameter("--merge cannot be combined with --path, --user, --revoke or --list")
+    if context and not merge:
+        raise typer.BadParameter("--context needs --merge")
     if sum(map(bool, (path, user, revoke, everybody))) > 1:
         raise typer.BadParameter("--path, --user, --revoke and --list are mutually exclusive")
     if group and not user:
@@ -79,6 +101,11 @@ def kubeconfig(
         _revoke_user_kubeconfigs(cluster_inventory, state, revoke, now)
     elif everybody:
         _list_user_kubeconfigs(cluster_inventory, state, now)
+    elif merge:
+        _renew_admin_kubeconfigs(cluster_inventory, state, now)
+        target, name = kubeconfig_merge.default_target(), context or cluster_inventory.settings.name
+        kubeconfig_merge.merge_into_file(target, state, name)
+        common.print_lines([f"Added the context {name} to {target}, and switched to it."])
     else:
         _renew_admin_kubeconfigs(cluster_inventory, state, now)
         output.echo(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import shutil
 from collections.abc import Sequence
 from typing import Annotated
 
@@ -15,7 +16,7 @@ from kubeforge.cli import backup, common, removal_prompt, scope
 from kubeforge.inventory import load, model
 from kubeforge.operations.effects import guard
 from kubeforge.state import local as states
-from kubeforge.workflows import limited_runs, migration, pipeline
+from kubeforge.workflows import limited_runs, migration, pipeline, tool_installation
 
 
 def up(
@@ -99,12 +100,28 @@ def up(
         except errors.UnconfirmedChange as error:
             common.confirm(error)
             outcome = run_pipeline(confirmed=True)
+        machines = limited_runs.machines_within_limit(outcome.inventory, run_scope).machines
+        if not until:
+            _install_tools(outcome, state, machines)
     if not until:
-        _print_summary(
-            outcome, state, limited_runs.machines_within_limit(outcome.inventory, run_scope).machines
-        )
+        _print_summary(outcome, state, machines)
         if cluster_inventory.settings.backup.admin_host_directory:
             _fetch_backups(cluster_inventory, state)
+
+
+def _install_tools(
+    outcome: pipeline.Outcome, state: states.ClusterState, machines: Sequence[model.Machine]
+) -> None:
+    names = {machine.name for machine in machines}
+    architectures = {name: facts.arch for name, facts in outcome.facts.items() if name in names}
+    announced: set[str] = set()
+
+    def announce(progress: str) -> None:
+        if (release := progress.partition(":")[0]) not in announced:
+            announced.add(release)
+            common.print_lines([f"Downloading {release}."])
+
+    common.print_warnings(tool_installation.run(outcome.inventory, architectures, state, announce))
 
 
 def _fetch_backups(inventory: model.Inventory, state: states.ClusterState) -> None:
@@ -146,7 +163,21 @@ def _print_summary(
     if outcome.converge and outcome.converge.left_out:
         common.print_lines([limited_runs.remaining_work_message(outcome.converge.left_out)])
     common.print_lines(outcome.follow_ups)
-    export_command = f"export KUBECONFIG={shlex.quote(str(state.kubeconfig))}"
-    common.console.print(
-        f"Use it:\n\n    {export_command}\n    kubectl get nodes\n", markup=False, soft_wrap=True
-    )
+    common.print_lines(_usage_lines(state))
+
+
+def _usage_lines(state: states.ClusterState) -> list[str]:
+    """Return the commands that reach the cluster from this shell."""
+    heading, commands = "Use it:", [f"export KUBECONFIG={shlex.quote(str(state.kubeconfig))}"]
+    if not shutil.which("kubectl"):
+        if state.kubectl.exists():
+            commands.append(f"export PATH=$PATH:{shlex.quote(str(state.kubectl.parent))}")
+        else:
+            heading = "Install kubectl (https://kubernetes.io/docs/tasks/tools/), and use it:"
+    return [
+        heading,
+        "",
+        *(f"    {command}" for command in (*commands, "kubectl get nodes")),
+        "",
+        "To add the cluster to ~/.kube/config instead, run: kubeforge kubeconfig --merge",
+    ]

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import progress
+from kubeforge import errors, progress
 from kubeforge.cli import common, inventories, output, removal_prompt, signals
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
@@ -61,6 +61,11 @@ def _pipeline_context(inventory: model.Inventory, state: states.ClusterState) ->
 
 
 def _install_systemd_unit(sources: model.Sources, *, report: bool) -> None:
+    if sources.become_password:
+        raise errors.UsageError(
+            "a systemd unit cannot prompt for the sudo password",
+            hint="leave out -K, and set ansible_become_password in a vault file",
+        )
     cluster_inventory = load.load(sources)
     command = [sys.executable, "-m", "kubeforge", "watch", *(["--report"] if report else [])]
     for option, paths in (("-i", sources.paths), ("--vault-password-file", sources.vault_password_files)):

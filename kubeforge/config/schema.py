@@ -81,6 +81,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     proxy_mode: Literal["nftables", "iptables", "ipvs"] = "nftables"
     proxy_config: dict[str, Any] = {}
     manage_firewall: bool = True
+    allow_untested_os: bool = False
     metrics_server: bool = True
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
     deny_external_ips: bool = False

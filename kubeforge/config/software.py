@@ -1,7 +1,7 @@
-"""The `software` setting, and the pinned releases of etcd, containerd, runc and the CNI plugins.
+"""The `software` setting, and the pinned releases of etcd, containerd, runc, the CNI plugins and the tools.
 
 Source of the checksums: the tables in kubespray, which repeat what each project publishes with its release.
-Those of etcd 3.7 come from several other installers that agree with each other.
+Those of etcd 3.7, kubectl and crictl come from several other projects that agree with each other.
 """
 
 from __future__ import annotations
@@ -26,6 +26,12 @@ URLS = {
         "cni-plugins-linux-{arch}-v{version}.tgz"
     ),
     "kubernetes": "https://dl.k8s.io/v{version}/kubernetes-server-linux-{arch}.tar.gz",
+    "kubectl": "https://dl.k8s.io/release/v{version}/bin/linux/{arch}/kubectl",
+    "kubectl_darwin": "https://dl.k8s.io/release/v{version}/bin/darwin/{arch}/kubectl",
+    "crictl": (
+        "https://github.com/kubernetes-sigs/cri-tools/releases/download/v{version}/"
+        "crictl-v{version}-linux-{arch}.tar.gz"
+    ),
 }
 PINNED = {
     ("etcd", "3.4.13"): {
@@ -55,6 +61,18 @@ PINNED = {
     ("cni_plugins", "1.9.1"): {
         "amd64": "b98f74a0f8522f0a83867178729c1aa70f2158f90c45a2ca8fa791db1c76b303",
         "arm64": "56171987d3947707c3563db2f4001bccaf50fd63468611b9f3cbecb1375ee7ec",
+    },
+    ("kubectl", "1.37.0"): {
+        "amd64": "6129359f4e1f3848a5572ccb0b26cf28b8ca08cef38c95a765b2f64a2c961a2f",
+        "arm64": "922df28df248cc00a9e025f947704f1d1482de64ece54cfe57e61f19eaf1eef3",
+    },
+    ("kubectl_darwin", "1.37.0"): {
+        "amd64": "d5276c0f4fde77fc446070290f345944a7f1fda153df6b960e5fde93b7a9bccd",
+        "arm64": "583beedaebe422e71d3f1a96acef8b1fef86ea2f09a45ad01aa6c9ce287c1380",
+    },
+    ("crictl", "1.37.0"): {
+        "amd64": "67c983ee8a6bbce73d39a186e633c5fe4f8a70e62171ac3bd92a9c1b2c601670",
+        "arm64": "c9dfdf9ebc353a0027c88622206a5e90ee6f0e78cfabf1a9ef4dc575298fd555",
     },
 }
 """SHA-256 by architecture. The older etcd versions are the intermediate steps of an upgrade, and 3.7 is what

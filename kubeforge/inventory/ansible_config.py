@@ -36,7 +36,7 @@ _IGNORED = (
     ("defaults", "ask_pass", "false no off 0", "set ansible_password in the inventory"),
     ("defaults", "connection_password_file", "", "set ansible_password in the inventory"),
     ("defaults", "become_password_file", "", "set ansible_become_password in the inventory"),
-    ("privilege_escalation", "become_ask_pass", "false no off 0", "set ansible_become_password"),
+    ("privilege_escalation", "become_ask_pass", "false no off 0", "use -K or ansible_become_password"),
     ("privilege_escalation", "become_method", "sudo", "only sudo is supported"),
     ("ssh_connection", "pkcs11_provider", "", "set PKCS11Provider in ~/.ssh/config"),
 )

@@ -106,6 +106,7 @@ def load_with_problems(path: Path) -> tuple[model.Inventory, list[str]]:
 
 def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resolve | None) -> model.Inventory:
     path = _state_anchor_path(sources.paths[0])
+    reader.become_password = sources.become_password
     settings, raw = reader.decode_settings()
     resolve_host = resolve_host or functools.partial(
         resolve_hostname, version=settings.pod_cidr.first.version
@@ -274,6 +275,7 @@ class Reader:
         self._parsed_inventory = reading
         self.problems: list[str] = []
         self.hint = ""
+        self.become_password: str | None = None
         self.unread_variables: dict[str, str] = {}
         """Variables that are set and have no effect, with advice."""
         self.unevaluable_variables: dict[str, str] | None = None
@@ -479,7 +481,10 @@ class Reader:
                     selected_variables[name] = self._evaluate_or_report(variables, name, (*host_keys, name))
             elif name != "kubeforge" and (value := variables.unevaluated_value(name)) is not None:
                 selected_variables[name] = value
-        return connection.normalize_aliases(selected_variables)
+        selected_variables = connection.normalize_aliases(selected_variables)
+        if self.become_password is not None:
+            selected_variables.setdefault("ansible_become_password", self.become_password)
+        return selected_variables
 
     def with_group_variables(self, machine: model.Machine) -> model.Machine:
         """Apply the variables of `all` and its groups to a machine that no file lists."""

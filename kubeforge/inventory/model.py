@@ -21,11 +21,13 @@ class Sources(msgspec.Struct, frozen=True, kw_only=True):
     """The inventories that the user named, as for `ansible -i`, and the vault password options.
 
     If `ask_vault_password` is None, an interactive run prompts when needed, unless a password file is set.
+    `become_password` is for the machines that have no `ansible_become_password`.
     """
 
     paths: tuple[str, ...]
     vault_password_files: tuple[str, ...] = ()
     ask_vault_password: bool | None = None
+    become_password: str | None = None
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):

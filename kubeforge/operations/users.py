@@ -117,7 +117,7 @@ async def issue_certificate_kubeconfig(
             api_resources.CONFIG_MAPS, _new_record(user, groups, expires, type="certificate"), NAMESPACE
         )
     return kubeconfig.render(
-        cluster=inventory.settings.name, server=inventory.api_url, ca=ca, user=user, pair=pair
+        cluster=inventory.settings.name, server=inventory.api_url, ca=ca, user=user, pair=pair, mergeable=True
     )
 
 
@@ -162,7 +162,12 @@ async def issue_kubeconfig(
                     hint="an older cluster needs `kubeforge up` to enable user tokens",
                 ) from error
     return kubeconfig.render(
-        cluster=inventory.settings.name, server=inventory.api_url, ca=ca, user=user, pair=None, token=token
+        cluster=inventory.settings.name,
+        server=inventory.api_url,
+        ca=ca,
+        user=user,
+        token=token,
+        mergeable=True,
     )
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import importlib
 import importlib.metadata
+import sys
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kubeforge.config import providers
@@ -27,6 +29,8 @@ def install_command(distribution: str) -> str:
 
     It names the package directly, because installing an extra requires KubeForge's source tree.
     """
+    if Path(sys.prefix, "installed-by-kubeforge").exists():
+        return f"run in your clone of KubeForge: ./install.sh {distribution.split('-')[1]}"
     requirements = importlib.metadata.requires("kubeforge") or ()
     pinned_requirements = [
         requirement.partition(";")[0].strip()

@@ -24,6 +24,7 @@ logging.getLogger("paramiko").propagate = False
 TIMEOUT = 10.0
 """Seconds for the TCP connection. A machine that has accepted it gets longer, because it may be slow."""
 SCRIPT_TIMEOUT_SECONDS = 120.0
+SUDO_HINT = "add -K to enter the sudo password, use ansible_user: root, or allow passwordless sudo"
 _SUDO_FAILURE = re.compile(
     r"^sudo(-rs)?: (?!unable to resolve host)|sudo: (command )?not found|not in the sudoers"
     r"|^Sorry, (try again|user )|is not allowed to (run sudo|execute)"
@@ -149,9 +150,7 @@ def failure_as_root(machine: str, code: int, output: str) -> Unreachable:
     """Return the error for a non-zero exit `code`, which says whether sudo or the command failed."""
     lines = output.strip().splitlines() or [f"exit code {code}"]
     if any(map(_SUDO_FAILURE.search, lines)):
-        return Unreachable(
-            machine, f"as root: {lines[-1]}", "use ansible_user: root or allow passwordless sudo"
-        )
+        return Unreachable(machine, f"as root: {lines[-1]}", SUDO_HINT)
     return ScriptFailed(
         machine, f"a command failed: {lines[-1]}", "correct that on the machine, and run the command again"
     )

@@ -173,6 +173,11 @@ class ClusterState:
         return self.root / "admin.conf"
 
     @property
+    def kubectl(self) -> Path:
+        """The kubectl that matches the cluster, if `up` has downloaded it."""
+        return self.root / "bin/kubectl"
+
+    @property
     def super_admin_kubeconfig(self) -> Path:
         """The kubeconfig of group system:masters that KubeForge itself uses."""
         return self.root / "super-admin.conf"

@@ -194,7 +194,7 @@ def _publish_state(context: Context, outcome: Outcome) -> None:
     """Copy the state to the control plane before its keys are used, so they are never only local."""
     members.record_members(context.state, outcome.inventory)
     backups.encrypt_keys(outcome.inventory.settings, context.state)
-    if backups.backups_lack_encryption_keys(outcome.inventory.settings, context.state):
+    if backups.exported_backups_lack_encryption_keys(outcome.inventory.settings, context.state):
         context.reporter.note(
             "warning: scheduled backups do not contain the encryption key of Secrets; set a "
             f"passphrase: {encryption.HINT}"

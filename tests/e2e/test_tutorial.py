@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial.md work as they are printed."""
+"""The commands of docs/tutorial.md work as they are printed. test_first_run.py adds the installation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from tests.support import egress
 
 def test_tutorial_commands_deploy_application_behind_https(tmp_path: Path) -> None:
     _, *steps = re.findall(r"^```sh\n(.*?)^```", (REPOSITORY / "docs/tutorial.md").read_text(), re.S | re.M)
-    # The first step installs what this test already runs from.
+    # The first step installs what this test already runs from, and sudo would reset the PATH.
+    steps.insert(0, 'sudo() { "$@"; }\n')
     path = f"{Path(sys.executable).parent}:{REPOSITORY / '.cache/bin'}:{os.environ['PATH']}"
     egress.restrict_egress("tutorial", "10.78.0.0/24")
     try:

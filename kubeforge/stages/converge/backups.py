@@ -50,6 +50,14 @@ def backups_lack_encryption_keys(settings: schema.ClusterSettings, state: states
     return bool(settings.backup.schedule) and path is not None and not path.exists()
 
 
+def exported_backups_lack_encryption_keys(
+    settings: schema.ClusterSettings, state: states.ClusterState
+) -> bool:
+    """Return whether such backups go to a target. By default, they stay on machines that have the keys."""
+    has_target = settings.backup.target != backups.DEFAULT_DIRECTORY
+    return has_target and backups_lack_encryption_keys(settings, state)
+
+
 def backup_variables(
     settings: schema.ClusterSettings, state: states.ClusterState, *, had: bool = False
 ) -> dict[str, Any]:

@@ -28,7 +28,7 @@ _HINTS = (
         "No package matching",
         "the package is not in the machine's apt sources; add the distribution's main repository",
     ),
-    ("Missing sudo password", "set ansible_become_password or allow passwordless sudo"),
+    ("Missing sudo password", "add -K, set ansible_become_password or allow passwordless sudo"),
 )
 
 

@@ -171,6 +171,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_registries": registries.containerd_registries(settings.registries),
         "kubeforge_registry_logins": registries.registry_credentials(settings.registries),
         "kubeforge_pause_image": settings.images.pause or images.PAUSE,
+        **({"base_allow_untested_os": True} if settings.allow_untested_os else {}),
         **_runtime_variables(settings),
         **firewall.cluster_variables(inventory, state),
         "kubeforge_feature_gates": dict(settings.feature_gates),

@@ -18,8 +18,13 @@ def render(
     pair: certificates.Pair | None = None,
     token: str = "",
     file: str = "",
+    mergeable: bool = False,
 ) -> str:
-    """Return a kubeconfig whose user has the certificate `pair`, the bearer `token`, or what is in `file`."""
+    """Return a kubeconfig whose user has the certificate `pair`, the bearer `token`, or what is in `file`.
+
+    In a `mergeable` one, the user's entry is named after the cluster too. kubectl would otherwise send the
+    credentials from the first file in KUBECONFIG to every cluster.
+    """
     credentials: dict[str, str] = {"token": token} if token else {}
     if file:
         credentials = {"client-certificate": file, "client-key": file}
@@ -29,6 +34,7 @@ def render(
             "client-key-data": base64.b64encode(pair.key).decode(),
         }
     context = f"{user}@{cluster}"
+    entry = context if mergeable else user
     document = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -38,10 +44,10 @@ def render(
                 "cluster": {"certificate-authority-data": base64.b64encode(ca).decode(), "server": server},
             }
         ],
-        "contexts": [{"name": context, "context": {"cluster": cluster, "user": user}}],
+        "contexts": [{"name": context, "context": {"cluster": cluster, "user": entry}}],
         "current-context": context,
         "preferences": {},
-        "users": [{"name": user, "user": credentials}],
+        "users": [{"name": entry, "user": credentials}],
     }
     return yaml.dump(
         document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False, width=4096

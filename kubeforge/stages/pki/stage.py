@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import functools
 import re
 import secrets
 from pathlib import Path
@@ -440,7 +441,8 @@ class _PkiReconciler:
                 reason = "revoked"
             if certificates.subject_of(certificate) == _SHARED_PROXY_SUBJECT:
                 self._write_unless_dry_run(revocations.shared_proxy_marker(self.state), "")
-        if not reason and old_content == self._render_kubeconfig(config.user, pair, ca):
+        render = functools.partial(self._render_kubeconfig, config.user, mergeable=machine == ADMIN_HOST)
+        if not reason and old_content == render(pair, ca):
             return
         self._record_change(
             machine, config.path, _action_for_reason(reason), reason or "the API's address or CA changed"
@@ -449,7 +451,7 @@ class _PkiReconciler:
             return
         if reason:
             pair = self._issue_certificate(config.subject, ca)
-        states.write_atomic(path, self._render_kubeconfig(config.user, pair, ca))
+        states.write_atomic(path, render(pair, ca))
 
     def _render_kubeconfig(
         self,
@@ -458,6 +460,7 @@ class _PkiReconciler:
         ca: certificates.CertificateAuthority,
         token: str = "",
         file: str = "",
+        mergeable: bool = False,
     ) -> str:
         return kubeconfig.render(
             cluster=self.inventory.settings.name,
@@ -467,6 +470,7 @@ class _PkiReconciler:
             pair=pair,
             token=token,
             file=file,
+            mergeable=mergeable,
         )
 
     def _remove_departed_machines(self) -> None:

@@ -135,7 +135,8 @@ def _errors_and_warnings(
 
 
 def _system_warnings(machine: model.Machine, machine_facts: facts.Facts) -> Iterator[str]:
-    if (machine_facts.os, machine_facts.os_version) in supported_systems.UNTESTED:
+    is_untested = (machine_facts.os, machine_facts.os_version) in supported_systems.UNTESTED
+    if is_untested or (machine_facts.python_version and not machine_facts.is_supported):
         yield f"KubeForge has not been tested on {machine_facts.os} {machine_facts.os_version}"
     if (
         machine_facts.has_sudo_rs
@@ -161,13 +162,9 @@ def _machine_problems(
     ):
         yield (
             f"user {machine.ssh_user} is not root and cannot become root without a password; "
-            "use ansible_user: root or allow passwordless sudo"
+            "add -K to enter the sudo password, use ansible_user: root, or allow passwordless sudo"
         )
-    if not machine_facts.python_version:
-        yield (
-            f"{machine_facts.os or 'an unknown system'} {machine_facts.os_version} is not supported; "
-            f"use {', '.join(f'{name} {version}' for name, version in supported_systems.PYTHON_VERSIONS)}"
-        )
+    yield from _system_problems(inventory, machine_facts)
     if machine_facts.arch not in ARCHITECTURES:
         yield f"CPU {machine_facts.arch} is not supported; use {' or '.join(ARCHITECTURES)}"
     if not machine_facts.systemd:
@@ -226,6 +223,21 @@ def _machine_problems(
             port_conflicts.required_bindings(inventory, machine), machine_facts.listeners
         )
     )
+
+
+def _system_problems(inventory: model.Inventory, machine_facts: facts.Facts) -> Iterator[str]:
+    is_allowed = machine_facts.is_debian_like and inventory.settings.allow_untested_os
+    if not (machine_facts.is_supported or is_allowed):
+        supported = ", ".join(f"{name} {version}" for name, version in supported_systems.PYTHON_VERSIONS)
+        override = ", or set allow_untested_os: true to try it anyway" if machine_facts.is_debian_like else ""
+        yield (
+            f"{machine_facts.os or 'an unknown system'} {machine_facts.os_version} is not supported; "
+            f"use {supported}{override}"
+        )
+    elif machine_facts.lacks_python:
+        yield "/usr/bin/python3 is missing or incomplete; install it with: apt-get install python3"
+    elif not machine_facts.python_version:
+        yield f"it has Python {machine_facts.system_python}; use a release that has Python 3.11 to 3.14"
 
 
 def _needs_nftables(inventory: model.Inventory) -> bool:

@@ -6,14 +6,13 @@ Nodes route the pod CIDR to pods, and kube-proxy rejects connections to unassign
 from __future__ import annotations
 
 import ipaddress
-import urllib.parse
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from kubeforge.config import families, network_plugins
 from kubeforge.inventory import clouds, model
-from kubeforge.stages.preflight import facts, host_network
+from kubeforge.stages.preflight import facts, host_network, setting_addresses
 
 _CALICO_ROUTE_PROTOCOLS = ("bird", "80")
 _MIN_PREFIX_LENGTH = 7
@@ -25,6 +24,16 @@ _SUGGESTED_RANGES = {
 """Private ranges in order of preference, without those that Docker takes first."""
 _SUGGESTION_STEP = {4: 16, 6: 32}
 _MAX_NAMED = 3
+_NEVER_SERVICES = (
+    "api.",
+    "dns.upstream_servers",
+    "http_proxy",
+    "network.",
+    "libvirt.",
+    "software.",
+    "backup.",
+)
+"""The settings whose hosts are needed without a running cluster, and so are not its own Services."""
 
 
 class _Use(msgspec.Struct, frozen=True):
@@ -218,35 +227,13 @@ def _is_cluster_route(
 
 def _inventory_uses(inventory: model.Inventory) -> Iterator[_Use]:
     """Yield the addresses in the settings. Validation covers the machines' own and the LoadBalancer pools."""
-    settings = inventory.settings
-    outside = {
-        "api.vip": [str(settings.api.vip or "")],
-        "api.host": [settings.api.host],
-        "dns.upstream_servers": settings.dns.upstream_servers,
-        "http_proxy": [settings.http_proxy.url, settings.http_proxy.https_url],
-        "network.bgp.peers": [peer.address for peer in settings.network.bgp.peers],
-        **{f"ansible_host of {machine.name}": [machine.ssh_host] for machine in inventory.machines},
-    }
-    anywhere = {
-        "dns.stub_domains": [server for servers in settings.dns.stub_domains.values() for server in servers],
-        "dns.hosts": [text for key, values in settings.dns.hosts.items() for text in (key, *values)],
-        "registries": [text for key, entry in settings.registries.items() for text in (key, *entry.mirrors)],
-        "logs.url": [settings.logs.url],
-        "backup.s3.endpoint": [settings.backup.s3.endpoint],
-    }
-    for key, values in (outside | anywhere).items():
-        for network in sorted({network for text in values if (network := _host_address(text))}, key=str):
-            yield _Use("inventory", network, f"{network[0]} in {key}", may_be_service=key in anywhere)
-
-
-def _host_address(text: str) -> families.Network | None:
-    """Return the IP address in an address, a `host:port` or a URL."""
-    try:
-        return _parse(text) or _parse(
-            urllib.parse.urlsplit(text if "://" in text else f"//{text}").hostname or ""
-        )
-    except ValueError:
-        return None
+    for key, address in setting_addresses.find(inventory.settings):
+        may_be_service = not key.startswith(_NEVER_SERVICES)
+        yield _Use("inventory", ipaddress.ip_network(address), f"{address} in {key}", None, may_be_service)
+    for machine in inventory.machines:
+        if ssh_address := setting_addresses.host_address(machine.ssh_host):
+            description = f"{ssh_address} in ansible_host of {machine.name}"
+            yield _Use("inventory", ipaddress.ip_network(ssh_address), description)
 
 
 def _planned_networks(inventory: model.Inventory) -> Iterator[families.Network]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from kubeforge.stages.preflight import api_address, host_network
-from kubeforge.stages.preflight.supported_systems import PYTHON_VERSIONS
+from kubeforge.stages.preflight.supported_systems import PYTHON_OF_OTHER_SYSTEMS, PYTHON_VERSIONS
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
 
@@ -24,6 +24,10 @@ case $refusal in *'must have a tty'*) echo sudo_requires_tty=yes ;; esac
 sudo --version 2>&1 | grep -q '^sudo-rs' && echo sudo_rs=yes
 echo "os=$ID"
 echo "os_version=$VERSION_ID"
+echo "os_like=$ID_LIKE"
+# The package python3-minimal lacks most of the standard library, including tarfile.
+echo "python=$(/usr/bin/python3 -IS -c 'import sys, tarfile; print(*sys.version_info[:2], sep=".")' \
+  2>/dev/null || echo none)"
 echo "arch=$(uname -m)"
 echo "kernel=$(uname -r)"
 echo "hostname=$(uname -n)"
@@ -177,6 +181,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `versions` has the minor versions of etcd and containerd, if installed.
     - `own_units` are the services in /etc/systemd/system that KubeForge wrote, and `other_units` the rest.
     - `missing_programs` are the paths that `program_checks` did not find.
+    - `os_like` are the distributions that it derives from, and `system_python` is its default Python.
     - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
     """
 
@@ -226,15 +231,27 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_sudo_rs: bool = False
     own_units: frozenset[str] = frozenset()
     other_units: frozenset[str] = frozenset()
+    os_like: tuple[str, ...] = ()
+    system_python: str = ""
+    lacks_python: bool = False
 
     @property
     def has_etcd_data(self) -> bool:
         return any(file.what == "etcd" for file in self.settings)
 
     @property
+    def is_supported(self) -> bool:
+        return (self.os, self.os_version) in PYTHON_VERSIONS
+
+    @property
+    def is_debian_like(self) -> bool:
+        return not {"debian", "ubuntu"}.isdisjoint((self.os, *self.os_like))
+
+    @property
     def python_version(self) -> str:
-        """The Python that runs the services there, "" where the system is not supported."""
-        return PYTHON_VERSIONS.get((self.os, self.os_version), "")
+        """The Python that runs the services there, "" where they cannot run."""
+        other = PYTHON_OF_OTHER_SYSTEMS.get(self.system_python, "") if self.is_debian_like else ""
+        return PYTHON_VERSIONS.get((self.os, self.os_version), other)
 
 
 def clock_offset(reported_time: float, asked: float, answered: float) -> float:
@@ -283,6 +300,9 @@ def parse(text: str) -> Facts:
         sudo=values.get("sudo") == "yes",
         os=values.get("os", ""),
         os_version=values.get("os_version", ""),
+        os_like=tuple(values.get("os_like", "").split()),
+        system_python=values.get("python", ""),
+        lacks_python=values.get("python") == "none",
         arch=values.get("arch", ""),
         kernel=values.get("kernel", ""),
         hostname=values.get("hostname", ""),

@@ -146,7 +146,7 @@ def gather_facts(machine: model.Machine, known_hosts: Path, programs: Collection
             f"sudo refuses {machine.ssh_user}: {output.stderr.strip() or 'the password is wrong'}",
             sudo.requiretty_remedy(machine)
             if "must have a tty" in output.stderr
-            else "correct ansible_become_password",
+            else "correct ansible_become_password, or the password that you entered for -K",
         )
     if output.code and not output.stdout:
         raise ssh.Unreachable(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import http.client
+import re
 import urllib.error
 import urllib.request
 from collections.abc import Callable
@@ -43,6 +44,7 @@ def fetch_release(
     home: Path,
     store: cache.Cache,
     progress: Progress,
+    timeout: float = _TIMEOUT,
 ) -> Path:
     """Return the verified file. A relative mirror directory is relative to `home`.
 
@@ -60,7 +62,7 @@ def fetch_release(
         failures = []
         for location in candidate_locations(release, settings.mirror, home):
             try:
-                with _open_location(location) as source, (directory / "file").open("wb") as target:
+                with _open_location(location, timeout) as source, (directory / "file").open("wb") as target:
                     actual_checksum = _copy_with_checksum(
                         source,
                         target,
@@ -83,18 +85,51 @@ def fetch_release(
             return
         raise errors.BundleError(
             "\n".join([f"cannot download {release.program} {release.version}:", *failures]),
-            hint=f"put {release.url} into a directory or on a server, and name that in software.mirror",
+            hint=_download_hint(release),
         )
 
     return store.get_or_build("downloads", expected_checksum, download) / "file"
 
 
-def _open_location(location: str) -> BinaryIO:
+def published_checksum(release: software.Release, store: cache.Cache, timeout: float = _TIMEOUT) -> str:
+    """Return the SHA-256 that the publisher serves next to a file. It is as trustworthy as that server.
+
+    Raises: errors.BundleError.
+    """
+    url = f"{release.url}.sha256"
+
+    def download(directory: Path) -> None:
+        try:
+            with _open_location(url, timeout) as source:
+                if not (match := re.match(rb"[0-9a-f]{64}\b", source.read(128))):
+                    raise ValueError("it is not a checksum")
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            if isinstance(error, urllib.error.HTTPError):
+                error.close()
+            raise errors.BundleError(
+                f"cannot download {url}: {error}", hint=_download_hint(release)
+            ) from error
+        (directory / "sha256").write_bytes(match[0])
+
+    return (store.get_or_build("checksums", url, download) / "sha256").read_text()
+
+
+def _download_hint(release: software.Release) -> str:
+    hint = (
+        f"set https_proxy if this computer needs one, or put {release.url} into a directory or on a server, "
+        "and name that in software.mirror"
+    )
+    if release.program in software.Versions.__struct_fields__:
+        hint += ". A new cluster needs no downloads if you set software.source: distribution"
+    return hint
+
+
+def _open_location(location: str, timeout: float = _TIMEOUT) -> BinaryIO:
     if "://" not in location:
         return Path(location).open("rb")
     opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=tls_trust.client_context()))
     request = urllib.request.Request(location, headers={"User-Agent": "kubeforge"})
-    return cast(BinaryIO, opener.open(request, timeout=_TIMEOUT))
+    return cast(BinaryIO, opener.open(request, timeout=timeout))
 
 
 def _copy_with_checksum(

@@ -24,4 +24,5 @@ base_needs: [/proc/sys/net/bridge]
 base_systems:
   debian: ["12", "13"]
   ubuntu: ["22.04", "24.04", "26.04"]
+base_allow_untested_os: false
 base_apt_proxy: {}

@@ -91,6 +91,10 @@ argument_specs:
         type: list
         elements: path
         default: [/proc/sys/net/bridge]
+      base_allow_untested_os:
+        description: Whether to accept a system that is not in base_systems. It must have apt.
+        type: bool
+        default: false
       base_systems:
         description: The supported VERSION_ID values for each ID in /etc/os-release.
         type: dict

@@ -4,7 +4,7 @@
 
 - name: Reject an unsupported system
   ansible.builtin.assert:
-    that: kubeforge_machine.release in base_systems[kubeforge_machine.system] | default([])
+    that: base_allow_untested_os or kubeforge_machine.release in base_systems[kubeforge_machine.system] | default([])
     fail_msg: >-
       {{ kubeforge_machine.system }} {{ kubeforge_machine.release }} is not supported; the supported systems are
       {{ base_systems | dictsort | map('join', ' ') | join('; ') }}

@@ -32,6 +32,12 @@ route=192.168.1.0/24 dev eth0 proto kernel scope link src 192.168.1.11
 """
 DUAL_STACK = {"pod_cidr": "10.244.0.0/16,fd00:10:244::/56", "service_cidr": "10.96.0.0/12,fd00:10:96::/112"}
 VXLAN = {"network": {"mode": "vxlan"}}
+BACKUP_IN_SERVICE_CIDR = {
+    "schedule": "30 3 * * *",
+    "target": "s3://backups/a",
+    "s3": {"endpoint": "http://10.100.0.7:9000", "access_key": "a", "secret_key": "b"},
+}
+OIDC_IN_POD_CIDR = {"oidc-issuer-url": "https://10.244.0.5/dex", "oidc-client-id": "a"}
 
 
 @pytest.fixture
@@ -83,6 +89,14 @@ def check(tmp_path):
         ("", {"http_proxy": {"url": "http://10.100.0.8:3128"}}, "10.100.0.8 in http_proxy"),
         ("", {"api": {"host": "10.100.0.9"}}, "10.100.0.9 in api.host"),
         ("", {"registries": {"10.244.0.9:5000": {"insecure": True}}}, "10.244.0.9 in registries"),
+        ("", {"backup": BACKUP_IN_SERVICE_CIDR}, "10.100.0.7 in backup.s3.endpoint"),
+        ("", {"images": {"pause": "10.244.0.9:5000/pause:1"}}, "10.244.0.9 in images.pause"),
+        ("", {"software": {"mirror": "http://10.100.0.6/files"}}, "10.100.0.6 in software.mirror"),
+        (
+            "",
+            {"component_flags": {"kube-apiserver": OIDC_IN_POD_CIDR}},
+            "10.244.0.5 in component_flags",
+        ),
     ],
 )
 def test_cidr_overlap_stops_only_a_new_cluster_and_the_suggestion_passes(check, lines, settings, expected):
@@ -222,3 +236,38 @@ def test_checks_do_not_grow_faster_than_a_cluster_whose_nodes_route_to_each_othe
         return sum(entry.callcount for entry in profile.getstats())
 
     assert count_calls(60) < 6 * count_calls(10)
+
+
+def test_secrets_and_client_addresses_are_not_compared_with_the_cidrs(check):
+    proxy = {"url": "http://proxy", "username": "a", "password": "10.244.0.1", "no_proxy": ["10.96.0.1"]}
+    gateway = {"enabled": True, "trusted_proxies": ["10.244.0.2"]}
+    assert check(http_proxy=proxy, gateway=gateway, api={"extra_sans": ["10.96.0.1"]}) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("lines", "python"),
+    [
+        ("os=linuxmint\nos_version=22.1\nos_like=ubuntu debian\npython=3.12", "3.12"),
+        ("os=linuxmint\nos_version=21.3\nos_like=ubuntu debian\npython=3.10", "3.11"),
+        ("os=ubuntu\nos_version=25.10\npython=3.13", "3.13"),
+    ],
+)
+def test_derivative_is_rejected_until_it_is_allowed(check, lines, python):
+    [error], _ = check(lines)
+    assert "is not supported" in error and "allow_untested_os: true" in error
+    errors, [warning] = check(lines, allow_untested_os=True)
+    assert not errors and "has not been tested" in warning
+    assert facts.parse(lines).python_version == python
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("os=rocky\nos_version=10\nos_like=rhel fedora\npython=3.12", "rocky 10 is not supported"),
+        ("os=debian\nos_version=11\npython=3.9", "it has Python 3.9"),
+        ("python=none", "apt-get install python3"),
+    ],
+)
+def test_system_without_apt_or_python_is_rejected_even_if_untested_ones_are_allowed(check, lines, expected):
+    [error], _ = check(lines, allow_untested_os=True)
+    assert expected in error and "allow_untested_os" not in error

@@ -1,0 +1,152 @@
+#!/bin/sh
+# Installs or upgrades the kubeforge command from this clone, with the tested versions of its libraries.
+# Run it without sudo: pip then uses your mirror and proxy, and sudo is called only where it is needed.
+set -eu
+umask 022
+
+usage() {
+  cat <<'END'
+Usage: ./install.sh [--prefix DIRECTORY] [--uninstall] [aws] [azure] [gcp]
+
+  --prefix DIRECTORY  Install into its lib/kubeforge and bin. The default is /usr/local; ~/.local needs no sudo.
+  --uninstall         Remove KubeForge from this computer. Clusters and their state directories stay.
+  aws, azure, gcp     Add the library of that cloud. An upgrade keeps it.
+
+PYTHON selects the interpreter, which must be Python 3.11 to 3.14.
+END
+}
+
+fail() {
+  printf 'error: %s\nhint: %s\n' "$1" "$2" >&2
+  exit 1
+}
+
+as_root() {
+  if [ "$(id -u)" = 0 ]; then
+    "$@"
+  elif command -v sudo >/dev/null; then
+    sudo "$@"
+  else
+    fail "this needs root, and sudo is not installed: $*" "run ./install.sh as root"
+  fi
+}
+
+in_prefix() {
+  if [ "$needs_root" ]; then as_root "$@"; else "$@"; fi
+}
+
+is_supported() {
+  "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null
+}
+
+# The distribution's Python comes first, because root and other users can run it too.
+find_python() {
+  for candidate in ${PYTHON:-/usr/bin/python3 /usr/bin/python3.11 python3 python3.14 python3.13 python3.12 python3.11}; do
+    if is_supported "$candidate"; then echo "$candidate" && return; fi
+  done
+}
+
+install_system_packages() {
+  python=$(find_python) packages=
+  if [ -n "$python" ]; then
+    "$python" -c 'import ensurepip' 2>/dev/null || packages=$("$python" -c 'import sys; print("python3.%d-venv" % sys.version_info[1])')
+  elif [ -n "${PYTHON:-}" ] || ! command -v apt-get >/dev/null; then
+    fail "Python 3.11 to 3.14 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
+  elif grep -qs CODENAME=jammy /etc/os-release; then
+    packages=python3.11-venv # The default of Ubuntu 22.04 is 3.10.
+  else
+    packages=python3-venv
+  fi
+  command -v apt-get >/dev/null || return 0
+  command -v ssh >/dev/null || packages="$packages openssh-client"
+  [ -e /etc/ssl/certs/ca-certificates.crt ] || packages="$packages ca-certificates"
+  [ -n "$packages" ] || return 0
+  echo "Installing the system packages ${packages# }."
+  as_root apt-get update -qq || echo "Continuing with the package sources that work." >&2
+  # A new server often runs its first automatic update, which holds the lock.
+  # shellcheck disable=SC2086
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-remove \
+    -o DPkg::Lock::Timeout=300 $packages >/dev/null ||
+    fail "apt could not install ${packages# }" "install them yourself, and run ./install.sh again"
+  python=$(find_python)
+  [ -n "$python" ] || fail "this distribution has no Python 3.11 to 3.14" "install one, and name it with PYTHON=..."
+}
+
+# Prints the lock file without the libraries of the clouds that are neither requested nor installed.
+requirements() {
+  omitted=none
+  for cloud in aws azure gcp; do
+    case " $clouds " in *" $cloud "*) continue ;; esac
+    ls -d "$previous"/lib/*/site-packages/pulumi_"$cloud"* >/dev/null 2>&1 || omitted="$omitted|pulumi-$cloud"
+  done
+  awk -v omitted="^($omitted)" '/^[a-z]/ { skip = $0 ~ omitted } !skip' "$clone/requirements/operator.txt"
+}
+
+restore_previous() {
+  in_prefix rm -rf "$target"
+  [ ! -d "$previous" ] || in_prefix mv "$previous" "$target"
+}
+
+prefix=/usr/local clouds='' uninstall=''
+while [ $# -gt 0 ]; do
+  case $1 in
+    --prefix) prefix=${2:-} && shift $(($# > 1)) ;;
+    --prefix=*) prefix=${1#*=} ;;
+    --uninstall) uninstall=yes ;;
+    aws | azure | gcp) clouds="$clouds $1" ;;
+    -h | --help) usage && exit ;;
+    *) fail "unknown argument $1" "./install.sh --help" ;;
+  esac
+  shift
+done
+case $prefix in /*) ;; *) fail "--prefix needs an absolute path" "for example: ./install.sh --prefix ~/.local" ;; esac
+
+clone=$(cd "$(dirname "$0")" && pwd)
+# The path stays the same in every release, because the unit of `kubeforge watch` names it.
+target=$prefix/lib/kubeforge previous=$prefix/lib/kubeforge.previous link=$prefix/bin/kubeforge
+marker=installed-by-kubeforge
+for directory in "$target" "$previous"; do
+  [ ! -e "$directory" ] || [ -e "$directory/$marker" ] ||
+    fail "$directory was not created by this script" "move it away, or choose another --prefix"
+done
+if [ -e "$link" ] && [ "$(readlink "$link")" != "$target/bin/kubeforge" ]; then
+  fail "$link belongs to another installation" "remove it, or choose another --prefix"
+fi
+needs_root=yes
+if mkdir -p "$prefix/lib" "$prefix/bin" 2>/dev/null && [ -w "$prefix/lib" ] && [ -w "$prefix/bin" ]; then needs_root=''; fi
+
+if [ "$uninstall" ]; then
+  in_prefix rm -rf "$target" "$previous" "$link"
+  echo "KubeForge is removed from $prefix."
+  exit
+fi
+
+install_system_packages
+echo "Installing KubeForge into $target."
+in_prefix mkdir -p "$prefix/lib" "$prefix/bin"
+if [ -d "$previous" ]; then # An earlier run was killed.
+  in_prefix rm -rf "$target"
+elif [ -d "$target" ]; then
+  in_prefix mv "$target" "$previous"
+fi
+trap restore_previous EXIT
+trap 'exit 130' HUP INT TERM
+in_prefix install -d -m 755 -o "$(id -u)" "$target"
+touch "$target/$marker"
+requirements >"$target/requirements.txt"
+"$python" -m venv "$target"
+pip_install() {
+  "$target/bin/python" -m pip install --quiet --disable-pip-version-check --no-user --no-deps "$@" ||
+    fail "pip failed, and nothing was changed" "this computer must reach a Python package index; set https_proxy or PIP_INDEX_URL if it needs them"
+}
+pip_install --require-hashes --requirement "$target/requirements.txt"
+pip_install "$clone"
+version=$("$target/bin/kubeforge" version)
+# `sudo kubeforge` must not run files that a user can change.
+[ -z "$needs_root" ] || as_root chown -hR 0:0 "$target"
+in_prefix ln -sf "$target/bin/kubeforge" "$link"
+trap - EXIT
+in_prefix rm -rf "$previous"
+
+echo "Installed $link: $version"
+[ "$(command -v kubeforge)" = "$link" ] || echo "Put it on your PATH with: export PATH=\"$prefix/bin:\$PATH\""

@@ -1,0 +1,79 @@
+"""Merges a cluster's admin kubeconfig into the user's own file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from control_plane.lib.files import atomic_write
+from kubeforge import errors, paths
+from kubeforge.state import local as states
+
+Document = dict[str, Any]
+_SECTIONS = ("clusters", "users", "contexts")
+
+
+def default_target(environment: Mapping[str, str] = os.environ) -> Path:
+    """Return the first file in KUBECONFIG that is not in a cluster's state, or else ~/.kube/config."""
+    for name in filter(None, environment.get("KUBECONFIG", "").split(os.pathsep)):
+        if ".kubeforge" not in Path(name).absolute().parts:
+            return Path(name)
+    return Path(paths.home(), ".kube/config")
+
+
+def merge(own: Document, admin: Document, name: str) -> Document:
+    """Return `own` with the cluster, user and context `name`, and with that context selected.
+
+    Raises: errors.UsageError if the name belongs to another cluster.
+    """
+    cluster, user = admin["clusters"][0]["cluster"], f"kubernetes-admin@{name}"
+    existing = {key: {entry["name"]: entry for entry in own.get(key) or ()} for key in _SECTIONS}
+    old_context = existing["contexts"].get(name, {}).get("context") or {}
+    old_cluster = existing["clusters"].get(name, {}).get("cluster") or cluster
+    # A cluster keeps its CA when its address changes, and its address when it is recreated or rotates its CA.
+    is_same = any(old_cluster.get(key) == cluster[key] for key in ("server", "certificate-authority-data"))
+    if not is_same or old_context.get("cluster", name) != name:
+        raise errors.UsageError(
+            f"your kubeconfig already uses the name {name} for another cluster",
+            hint="choose another name with --context NAME, or delete that context and cluster with kubectl",
+        )
+    # Settings that the user has added stay, such as a namespace or a proxy. Those of another CA must go.
+    replaced = ("certificate-authority", "insecure-skip-tls-verify")
+    kept = {key: value for key, value in old_cluster.items() if key not in replaced}
+    existing["clusters"][name] = {"name": name, "cluster": kept | cluster}
+    existing["users"][user] = {"name": user, "user": admin["users"][0]["user"]}
+    existing["contexts"][name] = {"name": name, "context": old_context | {"cluster": name, "user": user}}
+    sections = {key: list(entries.values()) for key, entries in existing.items()}
+    return {"apiVersion": "v1", "kind": "Config", **own, **sections, "current-context": name}
+
+
+def merge_into_file(target: Path, state: states.ClusterState, name: str) -> None:
+    """Merge the admin kubeconfig into `target`, under the same lock file as kubectl uses.
+
+    Raises: errors.UsageError, errors.StateError, OSError.
+    """
+    states.make_dir(target.parent)
+    lock = Path(f"{target}.lock")
+    try:
+        lock.touch(exist_ok=False)
+    except FileExistsError as error:
+        raise errors.StateError(
+            f"another program is changing {target}", hint=f"try again; if there is none, delete {lock}"
+        ) from error
+    try:
+        admin = yaml.safe_load(state.kubeconfig.read_text())
+        try:
+            own = yaml.safe_load(target.read_text()) if target.exists() else None
+            document = merge({} if own is None else own, admin, name)
+        except (yaml.YAMLError, UnicodeError, AttributeError, KeyError, TypeError) as error:
+            raise errors.StateError(
+                f"{target} is not a valid kubeconfig", hint="repair it, or name another file in KUBECONFIG"
+            ) from error
+        content = yaml.safe_dump(document, sort_keys=False, width=4096).encode()
+        atomic_write.write(target.resolve(), content, mode=states.PRIVATE_FILE)
+    finally:
+        lock.unlink(missing_ok=True)

@@ -1,0 +1,88 @@
+"""The kubeconfigs of several clusters can be used together."""
+
+import datetime
+
+import pytest
+import yaml
+
+from kubeforge.cli import main
+from kubeforge.inventory import load
+from kubeforge.stages.pki import stage
+from kubeforge.state import local as states
+
+
+@pytest.fixture
+def config(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("KUBECONFIG", raising=False)
+    return tmp_path / ".kube/config"
+
+
+def create_cluster(directory, name, address):
+    directory.mkdir()
+    hosts = {"control_plane": {"hosts": {"cp1": {"ansible_host": address}}}}
+    path = directory / "inventory.yml"
+    path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": {"name": name}}, "children": hosts}}))
+    state = states.ClusterState.for_inventory(path, name)
+    stage.run(load.load(path), state, datetime.datetime.now(datetime.UTC))
+    return state
+
+
+def merge(state, *options):
+    return main.run(["kubeconfig", "--merge", "-i", str(state.root.parents[1] / "inventory.yml"), *options])
+
+
+def credentials(path, context=""):
+    document = yaml.safe_load(path.read_text())
+    entries = {
+        key: {item["name"]: item[key] for item in document[f"{key}s"]}
+        for key in ("user", "cluster", "context")
+    }
+    selected = entries["context"][context or document["current-context"]]
+    return entries["cluster"][selected["cluster"]], entries["user"][selected["user"]]
+
+
+def test_each_merged_cluster_keeps_its_own_credentials(tmp_path, config, monkeypatch):
+    first = create_cluster(tmp_path / "a", "first", "10.0.0.1")
+    second = create_cluster(tmp_path / "b", "second", "10.0.0.2")
+    names = [yaml.safe_load(state.kubeconfig.read_text())["users"][0]["name"] for state in (first, second)]
+    assert names[0] != names[1]
+    monkeypatch.setenv("KUBECONFIG", str(first.kubeconfig))  # as `up` suggests
+    assert merge(first) == merge(second) == 0
+    assert credentials(config, "first") == credentials(first.kubeconfig)
+    assert credentials(config) == credentials(second.kubeconfig)
+    assert config.stat().st_mode & 0o777 == 0o600
+
+
+def test_merge_updates_a_recreated_cluster_and_keeps_the_users_settings(tmp_path, config):
+    assert merge(create_cluster(tmp_path / "a", "shop", "10.0.0.1")) == 0
+    document = yaml.safe_load(config.read_text())
+    document["contexts"][0]["context"]["namespace"] = "web"
+    document["users"].append({"name": "other", "user": {"token": "t"}})
+    (tmp_path / "dotfile").write_text(yaml.safe_dump(document))
+    config.unlink()
+    config.symlink_to(tmp_path / "dotfile")
+    recreated = create_cluster(tmp_path / "b", "shop", "10.0.0.1")
+    assert merge(recreated) == 0
+    assert config.is_symlink() and credentials(config) == credentials(recreated.kubeconfig)
+    merged = yaml.safe_load(config.read_text())
+    assert merged["contexts"] == document["contexts"] and merged["users"][1] == document["users"][1]
+
+
+def test_another_cluster_of_the_same_name_needs_another_context(tmp_path, config):
+    first = create_cluster(tmp_path / "a", "my-cluster", "10.0.0.1")
+    second = create_cluster(tmp_path / "b", "my-cluster", "10.0.0.2")
+    assert (merge(first), merge(second), merge(second, "--context", "lab")) == (0, 64, 0)
+    assert credentials(config, "my-cluster") == credentials(first.kubeconfig)
+    assert credentials(config, "lab") == credentials(second.kubeconfig)
+
+
+def test_invalid_or_locked_kubeconfig_is_left_alone(tmp_path, config):
+    state = create_cluster(tmp_path / "a", "shop", "10.0.0.1")
+    config.parent.mkdir()
+    for content in ("[a]", "{", "clusters: [1]", "users: [{}]"):
+        config.write_text(content)
+        assert merge(state) == 9 and config.read_text() == content
+    config.write_text("")
+    config.with_suffix(".lock").touch()
+    assert merge(state) == 9 and config.read_text() == ""

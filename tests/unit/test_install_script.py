@@ -1,0 +1,48 @@
+"""install.sh touches only its own files, and keeps the old installation if the new one fails.
+
+tests/e2e/test_first_run.py runs it with a package index.
+"""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parents[2] / "install.sh"
+_PROGRAMS = ("awk", "cat", "dirname", "id", "install", "ln", "ls", "mkdir", "mv", "readlink", "rm", "touch")
+
+
+def install(prefix, *arguments):
+    # Without apt-get and sudo on the PATH, it cannot change this computer.
+    programs = prefix / "programs"
+    if not programs.exists():
+        programs.mkdir()
+        for name in _PROGRAMS:
+            (programs / name).symlink_to(shutil.which(name))
+    environment = {"PATH": str(programs), "PYTHON": sys.executable, "PIP_NO_INDEX": "1"}
+    environment["PIP_CONFIG_FILE"] = "/dev/null"
+    command = [SCRIPT, "--prefix", prefix, *arguments]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("name", ["bin/kubeforge", "lib/kubeforge/notes"])
+@pytest.mark.parametrize("arguments", [(), ("--uninstall",)])
+def test_files_of_another_installation_are_left_alone(tmp_path, name, arguments):
+    (tmp_path / name).parent.mkdir(parents=True)
+    (tmp_path / name).write_text("mine")
+    result = install(tmp_path, *arguments)
+    assert result.returncode == 1 and "another --prefix" in result.stderr
+    assert (tmp_path / name).read_text() == "mine"
+
+
+def test_failed_upgrade_restores_the_previous_installation(tmp_path):
+    target = tmp_path / "lib/kubeforge"
+    target.mkdir(parents=True)
+    (target / "installed-by-kubeforge").write_text("old")
+    result = install(tmp_path)
+    assert result.returncode == 1 and "pip failed" in result.stderr
+    assert [path.read_text() for path in tmp_path.glob("lib/*/*")] == ["old"]
+    assert install(tmp_path, "--uninstall").returncode == 0
+    assert not target.exists()
