@@ -17,7 +17,7 @@ jobs:
       matrix:
         include:
           - suites: test-go test-operators
-          - suites: test-layouts
+          - suites: test-layouts test-first-run
           - suites: test-clusters
           - suites: test-trixie test-jammy test-trixie-ha
           - suites: test-conformance

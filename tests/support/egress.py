@@ -13,7 +13,7 @@ import ipaddress
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -26,17 +26,19 @@ _ALLOW, _REJECT = "30000", "30001"
 """Rule priorities: after the local table, before the main one."""
 
 
-def restrict_egress(cluster: str, subnet: str, *, mirror_for: str = "", bridge: str = "") -> None:
+def restrict_egress(
+    cluster: str, subnet: str, *, mirror_for: str = "", bridge: str = "", hosts: Sequence[str] = ()
+) -> None:
     """Replaces the cluster's rules. ``mirror_for`` is the release whose package mirror stays reachable.
 
-    ``bridge`` defaults to that of the local provider.
+    ``bridge`` defaults to that of the local provider. ``hosts`` stay reachable too.
     """
     bridge = bridge or _bridge(cluster)
     host.prepare(lambda machine, step: None, mirror_for or "bookworm")
     remove_egress_rules(cluster, bridge)
     allowed = [[cidr] for cidr in subnet.split(",")]
     if mirror_for:
-        allowed += [[address] for address in _mirror_addresses(mirror_for)]
+        allowed += [[address] for address in _addresses([*mirror_hosts(mirror_for), *hosts])]
         allowed += [[address, "dport", "53"] for address in _name_servers()]
     for target in allowed:
         family = "-6" if ":" in target[0] else "-4"
@@ -89,8 +91,7 @@ def mirror_hosts(release_name: str) -> list[str]:
     return sorted({name for url in urls if (name := urlsplit(url).hostname)})
 
 
-def _mirror_addresses(release_name: str) -> set[str]:
-    hosts = mirror_hosts(release_name)
+def _addresses(hosts: Sequence[str]) -> set[str]:
     return {str(info[4][0]) for name in hosts for info in socket.getaddrinfo(name, None, socket.AF_INET)}
 
 
