@@ -1,7 +1,7 @@
 """Reconciles the node's CNI configuration, IP forwarding, routes or tunnel, and masquerading.
 
-Node changes and a timer trigger a full sync, which changes only what differs from the kernel's state. Routes
-survive a restart of this process.
+Node changes, lost routes and a timer trigger a full sync, which changes only what differs from the kernel's
+state. Routes survive a restart of this process.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from control_plane.node.network import (
     masquerade,
     node_informer,
     pod_routes,
+    route_watch,
     vxlan,
     wireguard,
 )
@@ -39,6 +40,8 @@ log = logging.getLogger(__name__)
 
 _RESYNC = 30.0
 _GUARD_SECONDS = 10.0
+#: Gathers a burst of route changes into one sync, and bounds the cost of a program that keeps deleting them.
+_ROUTE_REPAIR_DELAY = 0.5
 _ISOLATION_POLL_SECONDS = 1.0
 CONFIG_NAME = "10-kubeforge.conflist"
 
@@ -91,16 +94,21 @@ class NetworkAgent:
         )
         self._applied_rules = ""
         self._nft_table_watch = TableWatch(masquerade.TABLE, lambda: self._controller.enqueue("sync"))
+        self._route_watch = route_watch.RouteWatch(
+            lambda: self._controller.queue.add_after("sync", _ROUTE_REPAIR_DELAY)
+        )
         self.not_ready_reason = "not synced yet"
 
     async def run(self) -> None:
         await self._node_informer.wait_for_sync()
         self._nft_table_watch.start()
+        self._route_watch.start()
         self._controller.enqueue("sync")
         try:
             await self._controller.run()
         finally:
             self._nft_table_watch.stop()
+            self._route_watch.stop()
 
     def _enqueue_sync(self, _: Object) -> None:
         self._controller.enqueue("sync")
