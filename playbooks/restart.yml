@@ -5,6 +5,15 @@
   gather_facts: false
   strategy: free
   tasks:
+    - name: Let the API server start with an empty datastore
+      kubeforge.machine.datastore:
+        operation: abandon
+        store: "{{ kubeforge_datastore | default('etcd') }}"
+        data: /var/lib/kube-apiserver/state.db
+        owner: kube-apiserver
+      when: kubeforge_restart_api_servers | default(false) and inventory_hostname in groups.control_plane
+      tags: [restart]
+
     - name: Restart the services
       kubeforge.machine.restart:
         names: >-

@@ -62,7 +62,7 @@ from control_plane.apiserver.server.subsystem_options import (
     make_backend,
     tls_settings,
 )
-from control_plane.apiserver.storage import compaction, metered, space_monitor
+from control_plane.apiserver.storage import compaction, loss_guard, metered, space_monitor
 from control_plane.apiserver.storage import factory as storage
 from control_plane.apiserver.storage.interface import Backend, BackendUnavailable, Store
 from control_plane.apiserver.webhook import resolver
@@ -378,7 +378,8 @@ class ApiServer:
         """Serves until ``stop`` is set, then shuts down gracefully. Failures propagate to the caller."""
         values = self._flag_values
         try:
-            for step in (self.store.start, self.registries.start):
+            guard = loss_guard.LossGuard(self.backend, RealClock())
+            for step in (self.store.start, guard.check, self.registries.start):
                 if not await self._retry_startup_step(step, stop):
                     return
             self.filters.start()
@@ -413,6 +414,8 @@ class ApiServer:
                 migrator = storage_migration.Migrator(self.store, self.registries.catalog, RealClock())
                 parts.append(("storage version migration", migrator.run))
                 parts.append(("datastore quota monitor", self.quota_monitor.run))
+                if guard.is_enabled:
+                    parts.append(("record of the datastore", guard.record))
             # The server keeps serving if a background task fails, for example on a full datastore.
             restarting_tasks = [
                 (name, partial(tasks.run_with_restarts, name, run_task, RealClock()))

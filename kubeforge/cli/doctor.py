@@ -24,6 +24,7 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
     load.reject_invalid_values(cluster_inventory)
     try:
         facts_by_machine = _run_preflight_checks(cluster_inventory, state)
+        _require_usable_python(facts_by_machine)
     except errors.MachineError as error:
         if form is output.Format.JSON:
             output.print_json(_build_report(cluster_inventory, {}, error.problems, ()))
@@ -37,6 +38,12 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
     else:
         _print_facts_table(cluster_inventory, facts_by_machine)
         common.print_lines(f"Warning: {warning}" for warning in warnings)
+
+
+def _require_usable_python(facts_by_machine: dict[str, facts.Facts]) -> None:
+    """Raises: errors.MachineError. `up` does not stop for this, because it is the repair."""
+    if names := [name for name, found in facts_by_machine.items() if found.python_problem]:
+        raise errors.MachineError([f"{name}: {facts_by_machine[name].python_problem}" for name in names])
 
 
 def _run_preflight_checks(

@@ -78,7 +78,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
             or self.etcd
             or any(report.etcd_disk for report in self.services.values())
             or self.problems
-            or any(machine.problem or machine.down for machine in self.machines.values())
+            or any(machine.problem or machine.down or machine.datastore for machine in self.machines.values())
             or any(
                 addon.problem and not addon.due and addon.source != report.BUILTIN_SOURCE
                 for addon in self.api.addons
@@ -113,12 +113,13 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         diagnosis.expired_certificates([*expiries, *expiry_report.admin_certificate_expiry(state)], now)
     )
     full_disks = tuple(diagnosis.full_etcd_disks(services))
+    datastore_problems = tuple(diagnosis.datastore_problems(statuses))
     has_known_cause = bool(full_disks or expiry_report.expired_etcd_certificates(expiries, now))
     members_health = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
     etcd = tuple(etcd_health.etcd_health_problems(members_health, has_known_cause=has_known_cause))
     problems = (
         []
-        if api.problem and (has_known_cause or etcd)
+        if datastore_problems or (api.problem and (has_known_cause or etcd))
         else list(diagnosis.service_problems(services, has_api=not api.problem))
     )
     problems[:0] = (
@@ -133,7 +134,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         machines=statuses,
         api=api,
         etcd=etcd,
-        causes=(*expired_certs, *full_disks),
+        causes=(*expired_certs, *full_disks, *datastore_problems),
         problems=tuple(problems),
         services=services,
         notes=(

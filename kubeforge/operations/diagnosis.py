@@ -8,11 +8,20 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from kubeforge.inventory import model
 from kubeforge.operations import machine_status, service_health
 from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.preflight import datastore_state
 from kubeforge.stages.verify import stage as verify
 
 _MAX_NAMES_SHOWN = 5
 _UNITS_INDEPENDENT_OF_API = ("etcd", "kube-apiserver", "haproxy")
 """The services whose failure is not just a consequence of an unavailable API."""
+_DATASTORE_REMEDIES = {
+    datastore_state.State.FULL: "Free some space for /var/lib/kube-apiserver, and writes work again.",
+    datastore_state.State.CORRUPT: "Restore a backup with: kubeforge restore FILE",
+    datastore_state.State.EMPTY: (
+        "The API server does not start, so that pods keep running. If a disk is not mounted, mount it. "
+        "Otherwise restore a backup with: kubeforge restore FILE"
+    ),
+}
 
 
 def expired_certificates(expiries: Iterable[expiry_report.Expiry], now: datetime.datetime) -> Iterator[str]:
@@ -41,6 +50,13 @@ def full_etcd_disks(reports: Mapping[str, service_health.Report]) -> Iterator[st
     for name, report in reports.items():
         if report.etcd_disk:
             yield f"etcd on {name} cannot write: {report.etcd_disk}."
+
+
+def datastore_problems(machines: Mapping[str, machine_status.MachineStatus]) -> Iterator[str]:
+    """Name a datastore that is empty, and a SQLite datastore that is corrupt or has no disk space."""
+    for state, remedy in _DATASTORE_REMEDIES.items():
+        if names := [name for name, machine in machines.items() if machine.datastore is state]:
+            yield f"The datastore of {', '.join(names)} {state.value}. {remedy}"
 
 
 def service_problems(reports: Mapping[str, service_health.Report], *, has_api: bool) -> Iterator[str]:

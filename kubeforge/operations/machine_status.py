@@ -9,10 +9,11 @@ import msgspec
 
 from kubeforge import fan_out
 from kubeforge.inventory import model
-from kubeforge.operations import adoption_status, interpreter, service_health
+from kubeforge.operations import adoption_status, service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.preflight import datastore_state, interpreter
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
 from kubeforge.state import local as states
@@ -39,6 +40,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
     python_problem: str = ""
+    datastore: datastore_state.State | None = None
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
@@ -52,6 +54,9 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     is_member = machine in inventory.etcd
     if is_member:
         script += f"\n{etcd_health.SCRIPT}"
+    is_control_plane = machine in inventory.control_plane
+    if is_control_plane:
+        script += datastore_state.SCRIPT
     try:
         with ssh.connect(machine, state.known_hosts) as client:
             lines = machines.as_root(client, machine, script).splitlines()
@@ -70,6 +75,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
         python_problem=interpreter.describe_problem(lines),
+        datastore=datastore_state.parse(lines) if is_control_plane else None,
     )
 
 

@@ -14,6 +14,13 @@ import msgspec
 from kubeforge import errors
 
 _PKI = "/etc/kubernetes/pki/etcd"
+DAMAGE_PATTERN = (
+    r"tocommit.* is out of range|crc mismatch|max entry size limit exceeded|wal: file not found"
+    r"|failed to read WAL|failed to recover v3 backend|snapshot file doesn.t exist|invalid database"
+    r"|freepages: failed|found data inconsistency|checkInitialHashKV failed|^unexpected fault address"
+    r"|(^panic|(fatal|panic).,).*(unexpected EOF|checksum error|invalid page|file size too small)"
+)
+"""What etcd logs as it exits because of its data. The collection's `etcd_member` rejoins such a member."""
 # A linearizable read proves quorum. `endpoint health` does not: etcd 3.5 also fails it for any alarm.
 SCRIPT = f"""
 ctl() {{
@@ -26,6 +33,8 @@ if ctl get health >/dev/null || ctl get health >/dev/null; then
   echo etcd-quorum=yes
   echo "etcd-members=$(ctl member list | wc -l)"
   ctl alarm list | sed -n 's/.*alarm:/etcd-alarm=/p'
+elif journalctl -q -ocat --since=-30s _SYSTEMD_UNIT=etcd.service | grep -qE '{DAMAGE_PATTERN}'; then
+  echo etcd-damaged=yes
 fi
 true
 """
@@ -40,13 +49,14 @@ _ALARMS = {
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
     """One member's view. `index` is its Raft index, None if it does not respond; `members` and `alarms` are
-    only known while it `has_quorum`."""
+    only known while it `has_quorum`. Data that `is_damaged` does not count for `has_data`."""
 
     has_data: bool = False
     has_quorum: bool = False
     index: int | None = None
     members: int = 0
     alarms: frozenset[str] = frozenset()
+    is_damaged: bool = False
 
 
 def parse(lines: Iterable[str]) -> Report:
@@ -55,7 +65,8 @@ def parse(lines: Iterable[str]) -> Report:
     values = dict(pairs)
     numbers = {key: int(value) for key, value in pairs if value.strip().isdecimal()}
     return Report(
-        has_data="etcd-data" in values,
+        has_data="etcd-data" in values and "etcd-damaged" not in values,
+        is_damaged="etcd-damaged" in values,
         has_quorum="etcd-quorum" in values,
         index=numbers.get("etcd-index"),
         members=numbers.get("etcd-members", 0),
@@ -85,6 +96,12 @@ def etcd_health_problems(
             "See `kubeforge logs -u etcd`, and check that the members reach each other on port 2380. "
             "`kubeforge up` starts members that are stopped."
         )
+    elif len(cut_off_names) == len(reports) and not any(item.has_data for item in reachable_reports.values()):
+        states = "; ".join(f"{name}: {describe_member(report)}" for name, report in reports.items())
+        yield (
+            f"No etcd member has usable data ({states}). If a disk is not mounted, mount it. "
+            "Otherwise restore a backup with: kubeforge restore FILE"
+        )
     elif len(cut_off_names) == len(reachable_reports):
         running_count = sum(report.index is not None for report in reachable_reports.values())
         yield (
@@ -92,21 +109,29 @@ def etcd_health_problems(
             "members respond, and the API cannot be used. "
             f"Bring members back, or, if they are lost for good: {_recovery_advice(reachable_reports)}"
         )
-    elif cut_off_names:
-        yield f"etcd has quorum, but without {', '.join(cut_off_names)}. See `kubeforge logs -u etcd`."
+    else:
+        if with_data := [name for name in cut_off_names if reachable_reports[name].has_data]:
+            yield f"etcd has quorum, but without {', '.join(with_data)}. See `kubeforge logs -u etcd`."
+        for name in sorted(set(cut_off_names) - set(with_data)):
+            yield (
+                f"etcd has quorum, but without {name}, which {describe_member(reachable_reports[name])}. "
+                "Rejoin it with: kubeforge up"
+            )
     for alarm in sorted({alarm for report in reachable_reports.values() for alarm in report.alarms}):
         yield _ALARMS.get(alarm, f"etcd has raised the alarm {alarm}.")
 
 
 def _recovery_advice(reachable_reports: Mapping[str, Report]) -> str:
     has_data = any(report.has_data for report in reachable_reports.values())
-    return "kubeforge recover-etcd" if has_data else "restore a backup into a new cluster"
+    return "kubeforge recover-etcd" if has_data else "kubeforge restore FILE"
 
 
 def describe_member(report: Report | None) -> str:
     """Return a member's state in a few words."""
     if report is None:
         return "unreachable"
+    if report.is_damaged:
+        return "has damaged or outdated etcd data"
     if not report.has_data:
         return "has no etcd data"
     return "has data, etcd does not respond" if report.index is None else f"at Raft index {report.index}"
@@ -132,7 +157,7 @@ def choose_survivor(reports: Mapping[str, Report | None], requested: str = "") -
             return working_members[0]
         raise errors.VerifyError(
             f"etcd has quorum on {', '.join(working_members)}: there is nothing to recover",
-            hint="`kubeforge up` replaces a lost member, and `kubeforge remove` takes one out",
+            hint="`kubeforge up` rejoins a lost or damaged member, and `kubeforge remove` takes one out",
         )
     if requested and requested not in holders:
         raise errors.MachineError(
@@ -141,7 +166,7 @@ def choose_survivor(reports: Mapping[str, Report | None], requested: str = "") -
     if not holders:
         raise errors.MachineError(
             [f"{name}: {describe_member(report)}" for name, report in reports.items()],
-            hint="bring a machine with etcd data back, or restore a backup into a new cluster",
+            hint="bring a machine with etcd data back, or restore a backup with: kubeforge restore FILE",
         )
     if not requested and len(holders) > 1 and any(report.index is None for report in holders.values()):
         raise errors.UsageError(

@@ -10,7 +10,7 @@ from kubeforge import api_session, errors
 from kubeforge.inventory import members, model
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import datastore_state, facts
 from kubeforge.state import local as states
 
 _RESPONSE_SECONDS = 5.0
@@ -49,6 +49,14 @@ def detect_loss_from_facts(
     inventory: model.Inventory, state: states.ClusterState, facts_by_machine: Mapping[str, facts.Facts]
 ) -> str:
     """Return why the datastore is gone, given the machines' facts, or an empty string."""
+    states_by_machine = {name: found.datastore for name, found in facts_by_machine.items()}
+    for name, found_state in states_by_machine.items():
+        if found_state is datastore_state.State.CORRUPT:
+            return f"{datastore_state.SQLITE_FILE} on {name} is corrupt"
+    refusing = [name for name, found in states_by_machine.items() if found is datastore_state.State.EMPTY]
+    # A single API server can also have asked an etcd member that started a cluster of its own.
+    if refusing and _count_role_bindings(state) in (None, 0):
+        return f"the API server on {', '.join(refusing)} has found it empty"
     holders = _previous_datastore_machines(inventory, state)
     if not holders:
         return ""
@@ -56,8 +64,8 @@ def detect_loss_from_facts(
         name in facts_by_machine for name in holders
     ):
         return f"there is no data on {', '.join(holders)}"
-    # A service that restarts without its files creates new ones.
-    if _is_api_empty(state):
+    # The services of earlier releases create new files when they restart without any.
+    if _count_role_bindings(state) == 0:
         return "the API server has none of the objects that KubeForge created"
     return ""
 
@@ -94,16 +102,16 @@ def _previous_datastore_machines(inventory: model.Inventory, state: states.Clust
     return etcd or [member.name for member in recorded_members if "control_plane" in member.roles]
 
 
-def _is_api_empty(state: states.ClusterState) -> bool:
-    """Return whether the API responds, and has none of the ClusterRoleBindings that every cluster gets."""
+def _count_role_bindings(state: states.ClusterState) -> int | None:
+    """Count the ClusterRoleBindings that every cluster gets. Return None if the API does not respond."""
 
-    async def has_no_role_bindings(api: rest.Client) -> bool:
+    async def count(api: rest.Client) -> int:
         result = await api.list(
             resources.CLUSTER_ROLE_BINDINGS, label_selector="=".join(manifests.MANAGED_BY_LABEL)
         )
-        return not result.items
+        return len(result.items)
 
     try:
-        return api_session.run(state, has_no_role_bindings, timeout=_RESPONSE_SECONDS)
+        return api_session.run(state, count, timeout=_RESPONSE_SECONDS)
     except (api_session.ApiError, errors.StateError):
-        return False  # this run may be what repairs the API server
+        return None  # this run may be what repairs the API server

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from kubeforge.stages.preflight import api_address, host_network
+from kubeforge.stages.preflight import api_address, datastore_state, host_network, interpreter
 from kubeforge.stages.preflight.supported_systems import PYTHON_OF_OTHER_SYSTEMS, PYTHON_VERSIONS
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
@@ -62,7 +62,8 @@ echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserv
   $as sed -nE -e 's/^clusterDomain: /cluster-domain=/p' -e '/^clusterDNS:$/{n;s/^ *- /cluster-dns=/p}' \
     /var/lib/kubelet/config.yaml 2>/dev/null)
 echo own_units=$(find $units -maxdepth 1 -type f -exec grep -l 'Written by KubeForge' {} + 2>/dev/null)
-echo other_units=$(find $units -maxdepth 1 -type f -exec grep -L 'Written by KubeForge' {} + 2>/dev/null)
+echo other_units=$(find $units -maxdepth 1 -type f -size +0 \
+  -exec grep -L 'Written by KubeForge' {} + 2>/dev/null)
 # Files of other Kubernetes installations.
 while read -r name path; do
   $as test -e "$path" && echo "foreign=$name $path"
@@ -85,7 +86,8 @@ done <<END
 /etc/haproxy/haproxy.cfg haproxy
 /etc/keepalived/keepalived.conf keepalived
 END
-$as test -e /var/lib/etcd/member && echo "settings=etcd /var/lib/etcd"
+# An etcd that refuses to start without its data leaves other files behind.
+$as test -e /var/lib/etcd/member/wal && echo "settings=etcd /var/lib/etcd"
 $as test -s /var/lib/kube-apiserver/state.db && echo "sqlite=yes"
 for path in /var/lib/etcd /var/lib/containerd /var/lib/kubelet; do
   mountpoint -q $path 2>/dev/null && echo "mount=$path $(df -Pk $path | awk 'END {print $4 * 1024}')"
@@ -137,6 +139,7 @@ fi 2>/dev/null
 done
 """
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
+SCRIPT += interpreter.SCRIPT + datastore_state.PREFLIGHT_SCRIPT
 _UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)
 
 
@@ -220,6 +223,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     pod_ranges: tuple[str, ...] = ()
     nftables_error: str = ""
     has_sqlite_data: bool = False
+    datastore: datastore_state.State | None = None
+    python_problem: str = ""
     versions: dict[str, str] = {}
     programs: dict[str, installed.Program] = {}
     missing_programs: tuple[str, ...] = ()
@@ -340,6 +345,8 @@ def parse(text: str) -> Facts:
         other_units=frozenset(_UNIT_PATH.findall(values.get("other_units", ""))),
         nftables_error=values.get("nftables_error", ""),
         has_sqlite_data=values.get("sqlite") == "yes",
+        datastore=datastore_state.parse(text.splitlines()),
+        python_problem=interpreter.describe_problem(text.splitlines()),
         versions=end_of_life.parse(text.splitlines()),
         programs=installed.parse(text.splitlines()),
         pod_ranges=tuple(filter(_is_network, values.get("pod_ranges", "").split())),

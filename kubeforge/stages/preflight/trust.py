@@ -43,6 +43,7 @@ def _restrict(found: facts.Facts, roles: Collection[str]) -> facts.Facts:
         flags={},
         network_plugin="",
         has_sqlite_data=False,
+        datastore=None,
         api=msgspec.structs.replace(found.api, url="") if is_load_balancer else api_address.ApiAddress(),
         settings=tuple(file for file in found.settings if file.what not in foreign_programs),
         programs={name: item for name, item in found.programs.items() if name not in foreign_programs},

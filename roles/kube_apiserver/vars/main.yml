@@ -79,7 +79,8 @@ __kube_apiserver_unit:
   after: [etcd.service]
   capabilities: "{{ 'CAP_NET_BIND_SERVICE' if kube_apiserver_secure_port | int < 1024 else '' }}"
   service: >-
-    {{ ['StateDirectory=kube-apiserver', 'StateDirectoryMode=0700',
+    {{ ['StateDirectory=kube-apiserver kubeforge/kube-apiserver', 'StateDirectoryMode=0700',
+        'Environment=KUBEFORGE_DATASTORE_RECORD=/var/lib/kubeforge/kube-apiserver',
         'LogsDirectory=kube-apiserver', 'LogsDirectoryMode=0700']
        + (['Environment=KUBEFORGE_APISERVER_WORKERS=1'] if kube_apiserver_shared_host else []) }}
 # Paths relative to /etc/kubernetes. Only the service's user can read the secret files.

@@ -72,6 +72,7 @@ def cluster(tmp_path, pki, monkeypatch):
         etcdctl, "ACCESS", (f"--cacert={pki.cafile}", f"--cert={pki.certfile}", f"--key={pki.keyfile}")
     )
     monkeypatch.setattr(systemd, "journal", lambda unit: "")
+    monkeypatch.setattr(systemd, "recent_output", lambda unit, seconds: "")
     etcd = Etcd([EtcdMember("m1", tmp_path, pki)], pki)
     try:
         etcd.start()

@@ -106,3 +106,11 @@ def replace_failing_in(directory, replace):
         replace(temporary, path)
 
     return failing_replace
+
+
+@pytest.mark.parametrize("size", [0, 20])
+def test_a_truncated_plugin_is_replaced_even_if_the_record_is_damaged(source, plugin_directory, size):
+    run(source, plugin_directory)
+    for path in (plugin_directory / "bridge", cni_plugins.RECORD):
+        os.truncate(path, size)
+    assert run(source, plugin_directory) == ["bridge"]

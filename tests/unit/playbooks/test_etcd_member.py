@@ -11,6 +11,8 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import etcd_member, systemd
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
+from kubeforge.operations.backup import etcd_health
+
 
 def member_list(*numbers: int) -> list[dict[str, Any]]:
     return [{"ID": n, "name": f"m{n}", "peerURLs": [f"https://192.0.2.{n}:2380"]} for n in numbers]
@@ -54,6 +56,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr(etcd_member, "etcdctl", fake.etcdctl)
     monkeypatch.setattr(etcd_member, "listens", lambda address, port: address in fake.views)
     monkeypatch.setattr(systemd, "systemctl", lambda *arguments, **options: "")
+    monkeypatch.setattr(systemd, "recent_output", lambda name, seconds: "")
     return fake
 
 
@@ -88,3 +91,49 @@ def test_single_etcd_member_updates_peer_url_after_address_change(cluster: Clust
     cluster.views = {"127.0.0.1": member_list(9)}
     assert cluster.run(has_data=True, members=1)["changed"]
     assert cluster.changes == [("127.0.0.1", "update", "9", "--peer-urls=https://192.0.2.1:2380")]
+
+
+OUTDATED = """\
+{"level":"panic","msg":"tocommit(1261) is out of range [lastIndex(1227)].","stacktrace":"go.etcd.io"}
+panic: tocommit(1261) is out of range [lastIndex(1227)].
+goroutine 143 [running]:
+go.uber.org/zap/zapcore.CheckWriteAction.OnWrite(0x0?, 0x15a04d60cbf29b86?, {0x0?, 0x0?, 0xc000145280?})
+\tgo.uber.org/zap/zapcore/entry.go:198 +0x65
+go.uber.org/zap.(*SugaredLogger).Panicf(...)
+\tgo.uber.org/zap/sugar.go:181
+created by go.etcd.io/etcd/raft.RestartNode
+\tgo.etcd.io/etcd/raft/node.go:242 +0x24a
+etcd.service: Failed with result 'exit-code'.
+"""
+
+
+@pytest.mark.parametrize(
+    ("log", "with_quorum", "rejoins"),
+    [
+        (OUTDATED, ["192.0.2.2"], True),
+        (OUTDATED, [], False),
+        (OUTDATED, ["192.0.2.2", "127.0.0.1"], False),
+        ("panic: write /var/lib/etcd/member/wal/0.tmp: no space left on device", ["192.0.2.2"], False),
+        ("flag provided but not defined: -quota", ["192.0.2.2"], False),
+    ],
+)
+def test_only_a_member_that_exits_because_of_its_data_rejoins(
+    cluster, monkeypatch, log, with_quorum, rejoins
+):
+    cluster.views = {"192.0.2.2": member_list(1, 2, 3)}
+    monkeypatch.setattr(systemd, "recent_output", lambda name, seconds: log)
+    monkeypatch.setattr(etcd_member, "has_quorum", lambda urls: urls[0][8:-5] in with_quorum)
+    assert cluster.run(has_data=True)["joined"] == rejoins
+    assert bool(list(cluster.data.glob("member.before-rejoin-*/wal"))) == rejoins
+
+
+def test_status_promises_to_rejoin_the_members_that_up_rejoins():
+    assert etcd_health.DAMAGE_PATTERN == etcd_member.DAMAGE_PATTERN
+
+
+def test_errors_show_why_etcd_exited_without_its_stack_trace():
+    assert systemd.readable_lines(OUTDATED, 15).splitlines() == [
+        '{"level":"panic","msg":"tocommit(1261) is out of range [lastIndex(1227)]."}',
+        "panic: tocommit(1261) is out of range [lastIndex(1227)].",
+        "etcd.service: Failed with result 'exit-code'.",
+    ]

@@ -13,10 +13,11 @@ from control_plane.client import rest
 from control_plane.client.config import ClientConfig
 from kubeforge import api_session
 from kubeforge.inventory import load
-from kubeforge.operations import cluster_status, interpreter, machine_status, service_health
+from kubeforge.operations import cluster_status, machine_status, service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.preflight import datastore_state, interpreter
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import host_group_yaml, write
@@ -164,3 +165,27 @@ def test_status_reports_a_missing_or_outdated_python(cluster: Cluster, line: str
     cluster.machines["cp1"] = msgspec.structs.replace(cluster.machines["cp1"], python_problem=description)
     healthy, text = cluster.status()
     assert healthy == (not problem) and problem in text
+
+
+def test_a_damaged_etcd_member_is_rejoined_or_restored_but_never_recovered_from(cluster: Cluster) -> None:
+    damaged = machine_status.MachineStatus(etcd=etcd_health.parse(["etcd-data=yes", "etcd-damaged=yes"]))
+    cluster.machines["cp3"] = damaged
+    assert (
+        "without cp3, which has damaged or outdated etcd data. Rejoin it with: kubeforge up"
+        in cluster.status()[1]
+    )
+    cluster.lose_quorum()
+    cluster.machines |= {"cp2": damaged, "cp3": damaged}
+    assert "kubeforge recover-etcd" in cluster.status()[1]
+    assert etcd_health.choose_survivor({name: item.etcd for name, item in cluster.machines.items()}) == "cp1"
+    cluster.machines["cp1"] = damaged
+    assert "kubeforge restore FILE" in cluster.status()[1] and "recover-etcd" not in cluster.status()[1]
+
+
+@pytest.mark.parametrize("state", datastore_state.State)
+def test_a_problem_of_the_datastore_replaces_its_symptoms(cluster: Cluster, state) -> None:
+    cluster.machines["cp1"] = msgspec.structs.replace(cluster.machines["cp1"], datastore=state)
+    failing = service_health.Service(problem="/readyz returns 500, failed checks: etcd", uptime=600)
+    cluster.services["cp1"] = service_health.Report(services={"kube-apiserver": failing})
+    healthy, text = cluster.status()
+    assert not healthy and f"The datastore of cp1 {state.value}" in text and "etcd" not in text

@@ -18,7 +18,7 @@ class ActionModule(RemoteAction):
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {
             "type": "str",
-            "choices": ["save", "inspect", "prepare", "switch", "change"],
+            "choices": ["save", "inspect", "prepare", "switch", "change", "abandon"],
             "required": True,
         },
         "store": {"type": "str", "choices": ["etcd", "sqlite"], "required": True},
@@ -32,7 +32,7 @@ class ActionModule(RemoteAction):
     }
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
-        if self._task.check_mode or arguments["operation"] in ("inspect", "switch"):
+        if self._task.check_mode or arguments["operation"] in ("inspect", "switch", "abandon"):
             return self.remote(arguments, variables)
         directory, file = self._make_tmp_path(), Path(arguments["file"])
         remote_path = self._connection._shell.join_path(directory, "datastore")

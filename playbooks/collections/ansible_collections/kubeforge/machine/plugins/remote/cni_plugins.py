@@ -37,7 +37,7 @@ def read_record() -> dict[str, list[str]]:
     try:
         with open(RECORD) as file:
             return dict(json.load(file))
-    except FileNotFoundError:
+    except (FileNotFoundError, ValueError):
         return {}
 
 
@@ -50,6 +50,14 @@ def is_legacy_symlink(path: str) -> bool:
     """Return whether this is a symlink such as earlier releases created."""
     is_link = os.path.islink(path) and os.readlink(path).startswith(LINK_TARGETS)
     return is_link and os.path.exists(THIRD_PARTY_MARKER)
+
+
+def is_truncated_copy(source: str, path: str) -> bool:
+    """Return whether a regular file has only the beginning of a plugin, as after a power cut."""
+    if not fingerprint(path) or os.path.getsize(path) >= os.path.getsize(source):
+        return False
+    with open(source, "rb") as original, open(path, "rb") as copy:
+        return original.read(os.path.getsize(path)) == copy.read()
 
 
 def require_version(path: str, version: str) -> None:
@@ -90,7 +98,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         actual_fingerprint, desired_fingerprint = fingerprint(path), fingerprint(source)
         if name in DOCUMENTS or not desired_fingerprint or actual_fingerprint == desired_fingerprint:
             continue
-        if path in managed_copies or not os.path.lexists(path) or is_legacy_symlink(path):
+        is_ours = path in managed_copies or is_legacy_symlink(path) or is_truncated_copy(source, path)
+        if is_ours or not os.path.lexists(path):
             copies[path] = source
             record[path] = [value for value in (actual_fingerprint, desired_fingerprint) if value]
         elif name in params["required"]:

@@ -25,10 +25,13 @@ import time
 from contextlib import closing, suppress
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.remote import systemd
 from ansible_collections.kubeforge.machine.plugins.remote.bolt import record_compaction
 from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, run_etcdutl, tls_context
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
+RECORD = "/var/lib/kubeforge/kube-apiserver"
+"""Where the API server records that its datastore had data, and that it has found it empty."""
 OPERATIONS = 100
 """etcd limits a transaction to 128 operations and 1.5 MiB."""
 BYTES = 512 * 1024
@@ -230,6 +233,28 @@ def apply_key_changes(params: dict[str, Any]) -> dict[str, Any]:
     return {"count": len(changes)}
 
 
+def _move_aside(data: str, label: str) -> str:
+    backup = f"{data}.{label}-{time.strftime('%Y%m%d-%H%M%S')}"
+    # SQLite finds a database's WAL by its file name.
+    for suffix in ("", "-wal", "-shm"):
+        if os.path.exists(data + suffix):
+            os.rename(data + suffix, backup + suffix)
+    return backup
+
+
+def abandon_lost_data(params: dict[str, Any]) -> dict[str, Any]:
+    """Stop the API server, and let it start with an empty datastore. A SQLite file's remains are kept."""
+    is_running = systemd.show("kube-apiserver").get("ActiveState") in systemd.RUNNING
+    if is_running and (error := systemd.systemctl("stop", "kube-apiserver")):
+        raise Failure(error)
+    if params["store"] == "sqlite":
+        _move_aside(params["data"], "before-start-empty")
+    for name in ("had-data", "empty"):
+        with suppress(FileNotFoundError):
+            os.unlink(f"{RECORD}/{name}")
+    return {}
+
+
 def activate_staged_data(params: dict[str, Any]) -> dict[str, Any]:
     """Replace the live data with the staged data, and return where the old data is kept."""
     data, new_path = live_and_staged_paths(params)
@@ -237,11 +262,7 @@ def activate_staged_data(params: dict[str, Any]) -> dict[str, Any]:
         raise Failure(
             f"the restored data {new_path} is missing, so {data} is unchanged; run the restore again"
         )
-    backup = f"{data}.before-restore-{time.strftime('%Y%m%d-%H%M%S')}"
-    # SQLite finds a database's WAL by its file name.
-    for suffix in ("", "-wal", "-shm"):
-        if os.path.exists(data + suffix):
-            os.rename(data + suffix, backup + suffix)
+    backup = _move_aside(data, "before-restore")
     os.rename(new_path, data)
     if params["store"] == "etcd":
         os.rmdir(os.path.dirname(new_path))
@@ -259,6 +280,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "prepare": stage_restored_data,
         "switch": activate_staged_data,
         "change": apply_key_changes,
+        "abandon": abandon_lost_data,
     }[params["operation"]]
     return {"changed": params["operation"] != "save"} | operation(params)
 

@@ -3,7 +3,8 @@
 A new member is a learner until it has caught up, so a failed start cannot cost the cluster its quorum.
 A member that lost its disk is removed first, because etcd does not readmit one that has forgotten its votes.
 The unit reads the start mode from `start.env` in the data directory, which matters only on the first start. A
-member with data that the cluster no longer lists, as after quorum recovery, rejoins the same way.
+member with data that the cluster no longer lists, as after quorum recovery, rejoins the same way. So does one
+that exits because of its data, as after its VM was restored from a snapshot.
 
 Source: https://etcd.io/docs/v3.5/op-guide/runtime-configuration/
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import socket
 import time
@@ -29,6 +31,13 @@ START = 180.0
 """Seconds for a new member to catch up."""
 _UNHEALTHY_CLUSTER_ERRORS = ("unhealthy cluster",)
 _NOT_CAUGHT_UP = ("in sync with leader", "not enough started members")
+DAMAGE_PATTERN = (
+    r"tocommit.* is out of range|crc mismatch|max entry size limit exceeded|wal: file not found"
+    r"|failed to read WAL|failed to recover v3 backend|snapshot file doesn.t exist|invalid database"
+    r"|freepages: failed|found data inconsistency|checkInitialHashKV failed|^unexpected fault address"
+    r"|(^panic|(fatal|panic).,).*(unexpected EOF|checksum error|invalid page|file size too small)"
+)
+"""What etcd logs as it exits because of its data. Other failures, such as a wrong flag, keep the member."""
 NO_QUORUM = (
     "etcd has no quorum, so {name} cannot join it; bring the other members back, or run: "
     "kubeforge recover-etcd"
@@ -205,7 +214,7 @@ def update_peer_url(params: dict[str, Any], url: str, check: bool) -> bool:
 
 
 def archive_removed_member_data(data: str) -> None:
-    """Stop a member that was removed, and keep its data under another name."""
+    """Stop a member that must rejoin, and keep its data under another name."""
     if failure := systemd.systemctl("stop", "etcd"):
         raise Failure(failure)
     os.rename(f"{data}/member", f"{data}/member.before-rejoin-{time.strftime('%Y%m%d-%H%M%S')}")
@@ -224,7 +233,14 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             _start_and_promote(endpoints, members, urls[name])
         diff = {"prepared": f"etcd: {name} becomes a voting member\n"}
         return {"changed": True, "joined": not check, "diff": diff}
-    if has_data and not (members and is_removed(name, urls[name], member_lists)):
+    must_rejoin = (
+        has_data
+        and members
+        and (
+            is_removed(name, urls[name], member_lists) or (has_damaged_data(params) and has_quorum(endpoints))
+        )
+    )
+    if has_data and not must_rejoin:
         has_moved = not members and update_peer_url(params, urls[name], check)
         diff = {"prepared": f"etcd: {name} is a member at {urls[name]}\n"} if has_moved else {}
         return {"changed": has_moved, "joined": False, "diff": diff}
@@ -240,6 +256,13 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     else:
         write_initial_cluster_env(params, "new", list(urls.items()))
     return {"changed": True, "joined": bool(members), "diff": diff}
+
+
+def has_damaged_data(params: dict[str, Any]) -> bool:
+    """Return whether this member has just exited because of its data, and has not recovered."""
+    if not re.search(DAMAGE_PATTERN, systemd.recent_output("etcd", 30), re.MULTILINE):
+        return False
+    return not has_quorum([f"https://127.0.0.1:{params['client_port']}"])
 
 
 def is_removed(name: str, url: str, found: dict[str, list[dict[str, Any]]]) -> bool:

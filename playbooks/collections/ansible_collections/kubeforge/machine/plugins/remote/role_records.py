@@ -12,7 +12,6 @@ import os
 from collections.abc import Collection, Iterable
 
 from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, managed_files, undo
-from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 ROOT = f"{managed_files.ROOT}/roles"
 Tasks = dict[str, list[str]]
@@ -23,10 +22,8 @@ def _read_json(path: str) -> Tasks:
     try:
         with open(path) as file:
             return dict(json.load(file))
-    except FileNotFoundError:
+    except (FileNotFoundError, ValueError):  # The role's next run records its files again.
         return {}
-    except ValueError as error:
-        raise Failure(f"{path} is damaged ({error}); delete it, and run again with --full") from error
 
 
 def _write_json(path: str, value: Tasks, *, undoable: bool = False) -> None:

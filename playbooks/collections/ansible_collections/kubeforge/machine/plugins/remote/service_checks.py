@@ -369,6 +369,16 @@ def _command_output(*command: str) -> str:
     return subprocess.run(command, capture_output=True, errors="replace", check=False, timeout=60).stdout
 
 
+def _last_log_line(name: str) -> str:
+    """Return the service's last line, or the reason for the stack trace with which a Go program ends."""
+    lines = _command_output(
+        "journalctl", "-q", "-ocat", "-n200", f"_SYSTEMD_UNIT={name}.service"
+    ).splitlines()
+    if lines and lines[-1].startswith("\t"):
+        lines = [line for line in lines if line.startswith(("panic: ", "fatal error: "))] or lines
+    return lines[-1] if lines else ""
+
+
 def _inspect_unit(
     name: str,
     properties: dict[str, str],
@@ -392,11 +402,7 @@ def _inspect_unit(
             functions = check_functions(service)
         except (OSError, ValueError) as error:
             problem = f"its health check fails: {error}"
-    log = (
-        _command_output("journalctl", "-q", "-ocat", "-n1", f"_SYSTEMD_UNIT={name}.service")
-        if problem
-        else ""
-    )
+    log = _last_log_line(name) if problem else ""
     restarts = int(properties.get("NRestarts") or 0)
     return {
         "running": bool(arguments),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import re
 import subprocess
 import time
 
@@ -22,6 +23,10 @@ PROPERTIES = (
 )
 RUNNING = ("active", "activating", "reloading")
 LINKS = "/etc/systemd/system/*.wants"
+_STACK_LINE = re.compile(
+    r"goroutine \d+ .*\]:$|\t\S+\.(go|s):\d+|created by \S+|[\w./%-]+\.\S*\(.*\)$|panic\("
+)
+_STACK_FIELD = re.compile(r',"stacktrace":".*"')
 PREFETCHED: dict[str, dict[str, str]] = {}
 """The properties of units, while a program that changes nothing asks for many."""
 
@@ -78,27 +83,31 @@ def unit_event_time(properties: dict[str, str], event: str) -> float:
     return time.time() - (time.monotonic() - monotonic_seconds) if monotonic_seconds else 0.0
 
 
+def _journalctl(*arguments: str) -> str:
+    command = ["journalctl", "-q", "-ocat", *arguments]
+    return subprocess.run(command, capture_output=True, errors="replace", check=False).stdout
+
+
+def readable_lines(text: str, count: int) -> str:
+    """Return the last lines of a log, without Go's stack traces."""
+    lines = (_STACK_FIELD.sub("", line) for line in text.splitlines() if not _STACK_LINE.match(line))
+    return "\n".join([line for line in lines if line.strip()][-count:]).strip()
+
+
 def journal(name: str, lines: int = 15) -> str:
     """Return the unit's last journal lines, without dates and host name."""
-    result = subprocess.run(
-        ["journalctl", "--no-pager", "--output=cat", f"--lines={lines}", f"--unit={name}"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return result.stdout.strip()
+    return readable_lines(_journalctl(f"--lines={lines + 200}", f"--unit={name}"), lines)
+
+
+def recent_output(name: str, seconds: float) -> str:
+    """Return what the service itself has logged within `seconds`, without the lines of systemd."""
+    # With --since, --lines selects the first lines instead of the last in some versions.
+    return _journalctl(f"--since=-{seconds:.0f}s", f"_SYSTEMD_UNIT={name}.service")
 
 
 def own_journal(name: str, seconds: float) -> str:
-    """Return the last lines that the service itself has logged within `seconds`, without those of systemd."""
-    # With --since, --lines selects the first lines instead of the last in some versions.
-    result = subprocess.run(
-        ["journalctl", "-q", "-ocat", f"--since=-{seconds:.0f}s", f"_SYSTEMD_UNIT={name}.service"],
-        capture_output=True,
-        errors="replace",
-        check=False,
-    )
-    return "\n".join(result.stdout.strip().splitlines()[-15:])
+    """Return the last lines of `recent_output`."""
+    return readable_lines(recent_output(name, seconds), 15)
 
 
 # Names from earlier releases.
