@@ -42,6 +42,7 @@ nav:
       - backup.md
       - watch.md
       - logs.md
+      - recovery.md
       - troubleshooting.md
       - known-issues.md
   - Security:

@@ -19,6 +19,7 @@ jobs:
           - suites: test-go test-operators
           - suites: test-layouts test-first-run
           - suites: test-clusters
+          - suites: test-years
           - suites: test-trixie test-jammy test-trixie-ha
           - suites: test-conformance
           - suites: test-gateway test-flannel

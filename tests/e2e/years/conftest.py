@@ -12,6 +12,7 @@ import yaml
 from tests.e2e.cluster import Cluster, copy_inventory
 from tests.e2e.years import aged_cluster
 
+_INVENTORIES = {"single": "single.yml", "ha": "local.yml"}
 _CA_SECONDS = {"single.yml": 300, "local.yml": 480}
 _FIRST, _LAST = ("test_time",), ("test_addresses", "test_new_machines")
 
@@ -21,10 +22,14 @@ def pytest_collection_modifyitems(items):
         is_here = item.path.parent == Path(__file__).parent
         return is_here and (item.path.stem in _LAST) - (item.path.stem in _FIRST)
 
-    items.sort(key=position)
+    def applies(item):
+        marker = item.get_closest_marker("only_on")
+        return not marker or _INVENTORIES[marker.args[0]] == item.callspec.params["aged"]
+
+    items[:] = sorted(filter(applies, items), key=position)
 
 
-@pytest.fixture(scope="session", params=["single.yml", "local.yml"], ids=["single", "ha"])
+@pytest.fixture(scope="session", params=_INVENTORIES.values(), ids=_INVENTORIES.keys())
 def aged(request, tmp_path_factory):
     """A cluster, and the checksum of its volume. Its CAs expire soon if a test waits for that."""
     inventory = copy_inventory(request.param, name="e2e-years", network="10.83.17.0/24")
@@ -35,7 +40,8 @@ def aged(request, tmp_path_factory):
         lifetime = f"{_CA_SECONDS[request.param]}s"
         settings["pki"] = {"ca_lifetime": lifetime, "leaf_lifetime": lifetime, "renew_before": "30s"}
     kept = os.environ.get("YEARS_DIRECTORY")
-    cluster = Cluster(Path(kept) if kept else tmp_path_factory.mktemp("years"), "e2e-years", inventory)
+    directory = Path(kept) if kept else tmp_path_factory.mktemp("years")
+    cluster = Cluster(directory, "e2e-years", inventory, mirror=True)
     try:
         if not cluster.kubeconfig.exists():
             cluster.up()

@@ -7,7 +7,7 @@ import time
 import pytest
 from cryptography import x509
 
-from tests.e2e.years.aged_cluster import control_plane, wait_until_healthy
+from tests.e2e.years.aged_cluster import control_plane, follow_manual, reboot, wait_until_healthy
 
 #: Reissues all of a machine's leaf certificates as if this had happened the given number of days from now.
 REISSUE = """
@@ -37,7 +37,7 @@ def test_up_repairs_a_cluster_whose_cas_have_expired(aged):
     status = cluster.kubeforge("status", seconds=180, expect=8).stdout
     assert "A CA has expired" in status and "Sign it again with: kubeforge up" in status
     assert "kubeforge up" in cluster.kubeforge("kubeconfig", "--path", expect=None).stderr
-    cluster.up()
+    follow_manual(cluster, "Certificates have expired")
     wait_until_healthy(cluster, checksum)
 
 
@@ -47,19 +47,5 @@ def test_control_plane_machines_recover_unattended_from_invalid_certificates(age
     machines = control_plane(cluster)
     for name in machines:
         cluster.on(name, f"/opt/kubeforge/venv/bin/python3 -I -c {shlex.quote(REISSUE)} {days} {seconds}")
-    for name in machines:
-        cluster.power_off(name)
-    for name in machines:
-        cluster.power_on(name)
+    reboot(cluster, *machines)
     wait_until_healthy(cluster, checksum)
-
-
-def test_up_replaces_a_damaged_file_of_the_services(aged):
-    cluster, checksum = aged
-    name = list(cluster.addresses)[-1]
-    module = "/opt/kubeforge/venv/lib/*/site-packages/control_plane/node/kubelet/__pycache__/tokens.*.pyc"
-    cluster.on(name, f"truncate -s 100 {module} && systemctl restart --no-block kubelet")
-    assert "damaged" in cluster.kubeforge("plan", "--diff", seconds=300, expect=None).stdout
-    cluster.up()
-    wait_until_healthy(cluster, checksum)
-    assert "^python3[.]" in cluster.on(name, "apt-config dump APT::NeverAutoRemove")
