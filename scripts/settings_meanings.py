@@ -208,6 +208,10 @@ SECTIONS = (
     Section(
         "Services of type LoadBalancer",
         {
+            "metal_load_balancer.node_addresses": (
+                "Serves the Services on [the nodes' own addresses](services.md#on-the-nodes-own-addresses), "
+                "instead of address pools."
+            ),
             "metal_load_balancer.addresses": (
                 "The pool `default`: unused addresses in the machines' network, as ranges "
                 "(`192.0.2.100-192.0.2.120`), CIDRs or single addresses. Without any, load balancers are "
@@ -279,6 +283,8 @@ SECTIONS = (
                 "Runs the gateway only on the [nodes with these labels](ingress.md#gateway-nodes) in the "
                 "inventory. No other node can read TLS keys."
             ),
+            "gateway.http_port": "The nodes' [port](ingress.md#ports) for HTTP.",
+            "gateway.https_port": "The nodes' port for HTTPS.",
             "gateway.timeout": "How long to wait for the next part of a pod's response.",
             "gateway.max_connections": "The maximum number of client connections on each node.",
             "gateway.max_header_kib": (

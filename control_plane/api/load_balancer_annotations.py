@@ -50,6 +50,8 @@ _WITHOUT_REQUEST = (
     "lb.kubesphere.io/v1alpha1",
 )
 _REQUESTS = frozenset(name for row in (*THIRD_PARTY_ADDRESSES, *THIRD_PARTY_POOLS) for name in row)
+#: All annotations that ask for a certain address or pool.
+REQUESTS = _REQUESTS | {ADDRESSES, POOL}
 _KNOWN = {*_REQUESTS, *_SHARING_KEYS, *_CILIUM_KEYS, *_CILIUM_NAMESPACES, *_WITHOUT_REQUEST}
 _PREFIXES = (
     "metallb.io/",

@@ -13,10 +13,12 @@ from control_plane.client.rest import Client
 from control_plane.cloud_controller_manager import options, providers
 from control_plane.cloud_controller_manager.context import CloudContext, Options
 from control_plane.cloud_controller_manager.controllers.node import NodeController
+from control_plane.cloud_controller_manager.controllers.node_addresses import NodeAddressController
 from control_plane.cloud_controller_manager.controllers.node_lifecycle import NodeLifecycleController
 from control_plane.cloud_controller_manager.controllers.route import RouteController
 from control_plane.cloud_controller_manager.controllers.service import ServiceController
 from control_plane.cloud_controller_manager.interface import Cloud, CloudError, Forbidden
+from control_plane.cloud_controller_manager.providers.metal.cloud import MetalCloud
 from control_plane.component_base import app, leader_process, logs
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib.clock import RealClock
@@ -68,7 +70,9 @@ def build_controllers(context: CloudContext, selection: tuple[str, ...]) -> dict
     if cloud.instances is not None:
         runners["cloud-node-controller"] = NodeController(context, cloud.instances).run
         runners["cloud-node-lifecycle-controller"] = NodeLifecycleController(context, cloud.instances).run
-    if cloud.load_balancers is not None:
+    if isinstance(cloud, MetalCloud) and cloud.node_addresses is not None:
+        runners["service-lb-controller"] = NodeAddressController(context, cloud.node_addresses).run
+    elif cloud.load_balancers is not None:
         runners["service-lb-controller"] = ServiceController(context, cloud.load_balancers).run
     if not (settings.allocate_node_cidrs and settings.configure_cloud_routes):
         problems["node-route-controller"] = "--allocate-node-cidrs or --configure-cloud-routes is off"

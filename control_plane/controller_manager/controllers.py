@@ -45,6 +45,7 @@ from control_plane.controller_manager.service.endpoints import EndpointsControll
 from control_plane.controller_manager.service.gateway_api_controller import GatewayApiController
 from control_plane.controller_manager.service.ingress_controller import IngressController
 from control_plane.controller_manager.service.mirroring import EndpointSliceMirroringController
+from control_plane.controller_manager.service.pending_load_balancers import PendingLoadBalancerController
 from control_plane.controller_manager.snapshot.controller import SnapshotController
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from control_plane.controller_manager.volume.binder import VolumeBinder
@@ -159,6 +160,9 @@ CONTROLLERS: dict[str, Entry] = {
     "backup-metrics-controller": Entry("", lambda context: BackupMetrics(context).run),  # KubeForge's own
     "gateway-controller": Entry(  # KubeForge's own
         "gateway-controller", lambda context: IngressController(context).run
+    ),
+    "pending-load-balancer-controller": Entry(  # KubeForge's own
+        "", lambda context: PendingLoadBalancerController(context).run
     ),
     "node-storage-placement-controller": Entry(  # KubeForge's own
         "node-storage-placement-controller", lambda context: PlacementController(context).run

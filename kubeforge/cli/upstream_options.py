@@ -70,6 +70,9 @@ def add_to_template(text: str, settings: upstream.UpstreamSettings) -> str:
     """Return one of the inventories of `init` with the setting, and with etcd, which upstream needs."""
     if not settings.version:
         return text
+    text = re.sub(
+        r".*\n *metal_load_balancer: \{node_addresses: true\}\n\n", "", text
+    )  # It needs our kube-proxy.
     lines = [
         "# Run upstream's binaries instead of KubeForge's components; see docs/upstream.md.",
         "upstream:",

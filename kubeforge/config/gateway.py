@@ -26,6 +26,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
 
     enabled: bool = False
     node_selector: dict[str, str] = {}
+    http_port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 80
+    https_port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 443
     timeout: datetime.timedelta = datetime.timedelta(seconds=60)
     max_connections: Annotated[int, msgspec.Meta(ge=1, le=500_000)] = 8000
     access_log: bool = True
@@ -43,6 +45,10 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     proxy_protocol_sources: tuple[str, ...] = ()
 
     @property
+    def ports(self) -> tuple[int, int]:
+        return self.http_port, self.https_port
+
+    @property
     def class_annotations(self) -> dict[str, str]:
         """The IngressClass annotations from which the gateways read these settings."""
         names = dict.fromkeys((*(["nginx"] if self.nginx_class else ()), *self.classes))
@@ -51,6 +57,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
             "kubeforge.io/default-certificate": self.default_certificate,
             "kubeforge.io/external-names": {True: "true", False: "false", None: ""}[self.external_names],
             "kubeforge.io/shared-client-cas": ",".join(self.shared_client_cas),
+            ingress_classes.PORTS: "" if self.ports == PORTS else f"{self.http_port},{self.https_port}",
             ingress_classes.EXCLUSIVE_HOSTS: "true" if self.exclusive_hosts else "",
             ingress_classes.SHARED_HOSTS: ",".join(self.shared_hosts),
             ingress_classes.RESTRICT_AUTH_URLS: "true" if self.restrict_auth_urls else "",
@@ -77,6 +84,10 @@ def validate_settings(
     ):
         if getattr(settings, name) and not settings.enabled:
             yield name, "requires gateway.enabled: true; set that, or remove this"
+    if settings.http_port in (settings.https_port, 443):
+        yield "http_port", f"{settings.http_port} is for HTTPS; choose another port"
+    if settings.https_port == 80:
+        yield "https_port", "80 is for HTTP; choose another port"
     for name in settings.classes:
         if not _NAME.fullmatch(name):
             yield "classes", f"{name!r} is not the name of an IngressClass; write one such as internal"

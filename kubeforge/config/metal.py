@@ -10,6 +10,7 @@ from control_plane.api import address_ranges
 from kubeforge.config import families
 
 POOL = "default"
+_CONFIGURATION_TYPE = {"apiVersion": "metal.kubeforge.io/v1", "kind": "MetalConfiguration"}
 POOL_NAME = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 
 
@@ -34,8 +35,11 @@ class MetalLoadBalancerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     keepalived announces them on `interface`, by default the one with the machine's address. Within an IP
     family, each address uses one virtual router ID from `router_ids`.
+
+    With `node_addresses`, Services get ports on the nodes' own addresses instead.
     """
 
+    node_addresses: bool = False
     addresses: tuple[str, ...] = ()
     avoid_buggy_addresses: bool = False
     pools: tuple[MetalPool, ...] = ()
@@ -83,7 +87,15 @@ def cloud_config(settings: MetalLoadBalancerSettings) -> dict[str, Any]:
         }
         for pool in (*([default_pool] if default_pool.addresses else []), *settings.pools)
     ]
-    return {"apiVersion": "metal.kubeforge.io/v1", "kind": "MetalConfiguration", "pools": pools}
+    return {**_CONFIGURATION_TYPE, "pools": pools}
+
+
+def node_addresses_config(reserved_ports: list[dict[str, Any]], *, has_gateway: bool) -> dict[str, Any]:
+    """Return the provider's configuration for `node_addresses`."""
+    return {
+        **_CONFIGURATION_TYPE,
+        "nodeAddresses": {"reservedPorts": reserved_ports, "gateways": has_gateway},
+    }
 
 
 def to_address_range(network: families.Network) -> address_ranges.AddressRange:

@@ -220,7 +220,13 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         settings = self.settings
         if settings.provider in providers.CLOUDS:
             return settings.provider
-        return "metal" if settings.metal_load_balancer.all_addresses else ""
+        metal = settings.metal_load_balancer
+        return "metal" if metal.all_addresses or metal.node_addresses else ""
+
+    @property
+    def has_service_addresses(self) -> bool:
+        """Whether each LoadBalancer Service, and so each Gateway, can get an address of its own."""
+        return bool(self.cloud_provider) and not self.settings.metal_load_balancer.node_addresses
 
     @property
     def node_extras(self) -> tuple[str, ...]:

@@ -31,6 +31,7 @@ from kubeforge.inventory import (
     harmful_flags,
     hybrid,
     model,
+    reserved_ports,
     upstream,
     validate_kubelets,
     validate_libvirt,
@@ -119,6 +120,8 @@ def _validate_gateway(inventory: model.Inventory) -> Problems:
         clients[f"machine {machine.name}"] = machine.address
         clients[f"the second address of machine {machine.name}"] = machine.second
     for name, problem in gateway.validate_settings(inventory.settings.gateway, clients):
+        yield _setting_path("gateway", name), problem
+    for name, problem in reserved_ports.gateway_port_problems(inventory):
         yield _setting_path("gateway", name), problem
     if inventory.settings.gateway.enabled and inventory.confined_gateways == []:
         yield (

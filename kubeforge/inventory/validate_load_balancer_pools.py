@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from control_plane.api.address_ranges import AddressRange, format_address, largest_family_size
 from kubeforge.config import families, metal
-from kubeforge.inventory import model
+from kubeforge.inventory import model, upstream
 
 API_ROUTER_ID = 51
 """The keepalived role's default virtual router ID, which the API's VIP uses."""
@@ -19,7 +19,7 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
     settings = inventory.settings.metal_load_balancer
     key_path = ("all", "vars", "kubeforge", "metal_load_balancer")
     path_keys = (*key_path, "addresses")
-    if not settings.all_addresses:
+    if not settings.all_addresses and not settings.node_addresses:
         if settings != metal.MetalLoadBalancerSettings():
             yield (
                 path_keys,
@@ -34,6 +34,9 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
                 "balancers; remove this setting"
             ),
         )
+    if settings.node_addresses:
+        yield from (((*key_path, "node_addresses"), text) for text in _node_address_problems(inventory))
+        return
     seen = {metal.POOL} if settings.addresses else set()
     for number, pool in enumerate(settings.pools, start=1):
         if pool.name in seen:
@@ -90,6 +93,16 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
     for address_range in ranges:
         for text in _address_range_conflicts(inventory, address_range):
             yield path_keys, text
+
+
+def _node_address_problems(inventory: model.Inventory) -> Iterator[str]:
+    settings = inventory.settings
+    if settings.metal_load_balancer != metal.MetalLoadBalancerSettings(node_addresses=True):
+        yield "cannot be combined with address pools; remove it, or the rest of metal_load_balancer"
+    if not settings.kube_proxy or upstream.uses_upstream(inventory, "kube-proxy"):
+        yield "requires KubeForge's kube-proxy; remove it"
+    elif settings.proxy_mode == "ipvs":
+        yield "does not work with proxy_mode: ipvs; remove one of them"
 
 
 def _address_range_conflicts(inventory: model.Inventory, address_range: AddressRange) -> Iterator[str]:

@@ -251,6 +251,8 @@ node_storage_log_verbosity: "{{ kubeforge_log_verbosity }}"
 node_storage_extra_flags: "{{ kubeforge_flags['node-storage'] | default({}) }}"
 
 gateway_files: "{{ kubeforge_own_files }}"
+gateway_http_port: "{{ kubeforge_gateway.http_port | default(80) }}"
+gateway_https_port: "{{ kubeforge_gateway.https_port | default(443) }}"
 gateway_timeout: "{{ kubeforge_gateway.timeout | default(60) }}"
 gateway_max_connections: "{{ kubeforge_gateway.max_connections | default(8000) }}"
 gateway_max_header_kib: "{{ kubeforge_gateway.max_header_kib | default(32) }}"

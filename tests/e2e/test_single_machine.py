@@ -25,6 +25,7 @@ def single_node_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
     inventory = copy_inventory("single.yml", name="e2e-one", network="10.82.0.0/24")
     shop = {"name": "shop", "namespace": "shop", "manifests": ["shop.yaml"]}
     inventory["all"]["vars"]["kubeforge"] |= {"addons": [shop], "runtimes": RUNTIMES}
+    inventory["all"]["vars"]["kubeforge"]["metal_load_balancer"] = {"node_addresses": True}
     new_cluster = Cluster(directory, "e2e-one", inventory)
     write_custom_ca(new_cluster.state / "pki")
     try:
@@ -97,6 +98,20 @@ def test_single_node_cluster_with_embedded_datastore_serves_node_port(single_nod
     assert response.startswith("web-")
     assert single_node_cluster.on("node1", "systemctl", "is-active", "etcd", expect=None).strip() != "active"
     assert "10.82.0.11" in single_node_cluster.kubeforge("status").stdout
+
+
+def test_load_balancer_service_gets_a_port_of_the_node(single_node_cluster: Cluster) -> None:
+    cluster = single_node_cluster
+    for name, port in (("outside", 8080), ("ssh", 22)):
+        options = (f"--name={name}", "--type=LoadBalancer", f"--port={port}", "--target-port=9376")
+        cluster.kubectl("expose", "deployment", "web", *options)
+    response = eventually(
+        lambda: cluster.on("node1", "curl", "-s", "-m", "2", "http://10.82.0.11:8080/", expect=None),
+        what="the Service on the node's address",
+    )
+    assert response.startswith("web-")
+    eventually(lambda: "reserved for SSH" in cluster.kubectl("describe", "service", "ssh"), what="the Event")
+    cluster.kubectl("delete", "service", "outside", "ssh", "--timeout=60s", seconds=70)
 
 
 def test_pod_runs_with_custom_runtime_class(single_node_cluster: Cluster) -> None:

@@ -32,6 +32,7 @@ CONTROLLERS: Final = (
     "gateway-api-controller",
     "gateway-controller",
     "node-storage-placement-controller",
+    "pending-load-balancer-controller",
     "volume-snapshot-controller",
 )
 #: These have the same values as for the controller manager.

@@ -28,6 +28,7 @@ from control_plane.api.meta import (
 from control_plane.api.resources import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
+    INGRESS_CLASSES,
     NAMESPACES,
     NODES,
     ROLES,
@@ -46,7 +47,7 @@ from control_plane.controller_manager.service.certificate_rbac import Certificat
 from control_plane.controller_manager.service.gateway_placement import GatewayPlacement
 from control_plane.controller_manager.service.host_records import HostRecords, remove_records
 from control_plane.lib.backoff import exponential_delay
-from control_plane.lib.gateway import gateway_api, kinds
+from control_plane.lib.gateway import gateway_api, ingress_classes, kinds
 
 log = logging.getLogger(__name__)
 
@@ -96,6 +97,8 @@ class GatewayApiController:
         )
         self._placement = GatewayPlacement(informers, lambda: self._controller.enqueue(_SYNC))
         self._referenced_secrets: set[ObjectKey] = set()
+        self._ingress_class_informer = informers.informer(INGRESS_CLASSES)
+        self._ingress_class_informer.on_change(self._enqueue_sync)
         self._service_informer.on_change(self._enqueue_sync)
         self._slice_informer.on_change(self._on_slice)
         self._secret_informer.on_change(self._on_secret)
@@ -133,6 +136,7 @@ class GatewayApiController:
             self._slice_informer,
             self._node_informer,
             self._namespace_informer,
+            self._ingress_class_informer,
             self._role_informer,
             self._secret_informer,
             self._placement.informer,
@@ -191,6 +195,7 @@ class GatewayApiController:
                 slices_of=lambda namespace, name: (),
                 port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
                 refused_hosts=self._host_records.refused,
+                ingress_ports=ingress_classes.read(self._ingress_class_informer.lister.list()).ports,
             ),
         )
         nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list(), self._placement.nodes)

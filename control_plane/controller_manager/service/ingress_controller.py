@@ -250,8 +250,9 @@ class IngressController:
                 "spec": {**existing_service["spec"], **families},
             }
             self._service_informer.cache_own_write(await self._client.update(SERVICES, updated_service))
+        ports = dict(zip(_PORTS, ingress_classes.read(classes.list()).ports, strict=True))
         await self._reconcile_slices(
-            gateway_nodes.build_endpoint_slices(nodes, _SHARED_SERVICE_KEY, _PORTS)
+            gateway_nodes.build_endpoint_slices(nodes, _SHARED_SERVICE_KEY, ports)
             if uses_load_balancer
             else {}
         )
@@ -261,8 +262,14 @@ class IngressController:
             old_slice = self._slice_informer.lister.get(name, NAMESPACE)
             if old_slice is None:
                 self._slice_informer.cache_own_write(await self._client.create(ENDPOINT_SLICES, item))
-            elif not is_equivalent(old_slice.get("endpoints"), item["endpoints"]):
-                updated_slice: v1.EndpointSlice = {**old_slice, "endpoints": item["endpoints"]}
+            elif not is_equivalent(old_slice.get("endpoints"), item["endpoints"]) or [
+                port.get("port") for port in old_slice.get("ports") or ()
+            ] != [port["port"] for port in item["ports"]]:
+                updated_slice: v1.EndpointSlice = {
+                    **old_slice,
+                    "endpoints": item["endpoints"],
+                    "ports": item["ports"],
+                }
                 self._slice_informer.cache_own_write(
                     await self._client.update(ENDPOINT_SLICES, updated_slice)
                 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 import msgspec
@@ -24,6 +25,9 @@ SHARED_HOSTS = "kubeforge.io/shared-hosts"
 #: ``true`` if an ``auth-url`` can only name a Service of its namespace, or one of ``AUTH_URL_HOSTS``.
 RESTRICT_AUTH_URLS = "kubeforge.io/restrict-auth-urls"
 AUTH_URL_HOSTS = "kubeforge.io/auth-url-hosts"
+#: The ports on which HAProxy serves HTTP and HTTPS, such as ``8080,8443``.
+PORTS = "kubeforge.io/ports"
+STANDARD_PORTS = (80, 443)
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -39,6 +43,7 @@ class Classes(msgspec.Struct, frozen=True):
     shared_hosts: frozenset[str] = frozenset()
     auth_url_hosts: frozenset[str] | None = None
     """None if an ``auth-url`` can name any host."""
+    ports: tuple[int, int] = STANDARD_PORTS
 
 
 def read(classes: Iterable[Object]) -> Classes:
@@ -67,4 +72,11 @@ def read(classes: Iterable[Object]) -> Classes:
         annotation_value(EXCLUSIVE_HOSTS) == "true",
         annotation_items(SHARED_HOSTS),
         annotation_items(AUTH_URL_HOSTS) if annotation_value(RESTRICT_AUTH_URLS) == "true" else None,
+        _parse_ports(annotation_value(PORTS)),
     )
+
+
+def _parse_ports(text: str) -> tuple[int, int]:
+    ports = [int(part) for part in text.split(",") if re.fullmatch("[0-9]{1,5}", part)]
+    is_valid = len(set(ports)) == len(ports) == 2 and all(0 < port < 65536 for port in ports)
+    return (ports[0], ports[1]) if is_valid else STANDARD_PORTS

@@ -16,6 +16,7 @@ from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.lib.gateway.client_certificates import PortValidation, Validations
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
+from control_plane.lib.gateway.ingress_classes import STANDARD_PORTS
 from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.model import ANY, ClientValidation
 from control_plane.lib.gateway.references import Owner, Problem, References
@@ -93,13 +94,19 @@ class Ports:
 
     ``dedicated_port`` provides it if each Gateway has its own address. Otherwise all Gateways share the node
     addresses, ports 80 and 443 also serve Ingresses, and the oldest Gateway sets a port's protocol.
+    HAProxy serves those two on ``ingress_ports``.
     """
 
-    def __init__(self, dedicated_port: Callable[[ObjectKey, int], int] | None) -> None:
+    def __init__(
+        self,
+        dedicated_port: Callable[[ObjectKey, int], int] | None,
+        ingress_ports: tuple[int, int] = STANDARD_PORTS,
+    ) -> None:
         self._get_dedicated_port = dedicated_port
+        self._moved_ports = dict(zip(STANDARD_PORTS, ingress_ports, strict=True))
         self._reserved_ports: dict[int, tuple[Protocol, ClientValidation | None]] = {
-            80: ("http", None),
-            443: ("https", None),
+            ingress_ports[0]: ("http", None),
+            ingress_ports[1]: ("https", None),
         }
 
     def assign_port(
@@ -113,6 +120,10 @@ class Ports:
             return self._get_dedicated_port(gateway, port)
         if port in _NODE_PORTS or port in _RESERVED_HOST_PORTS:
             raise Problem("PortUnavailable", f"port {port} is reserved for the nodes' own services")
+        for standard_port, moved_port in self._moved_ports.items():
+            if port == moved_port != standard_port:
+                raise Problem("PortUnavailable", f"port {port} serves the listeners of port {standard_port}")
+        port = self._moved_ports.get(port, port)
         reserved_protocol, reserved_clients = self._reserved_ports.get(port, (protocol, clients))
         if reserved_protocol != protocol or (port in self._reserved_ports and protocol == "tcp"):
             raise Problem(

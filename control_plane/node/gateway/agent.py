@@ -252,6 +252,7 @@ class Agent:
             port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
             rejected=rejected_uids,
             has_exclusive_hosts=ingress_classes.read(classes).exclusive_hosts,
+            ingress_ports=ingress_classes.read(classes).ports,
         )
 
         def compile_objects() -> Plan:

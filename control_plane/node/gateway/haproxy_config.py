@@ -405,7 +405,12 @@ def _render_http_routing(
             yield from (f"    {line}" for line in parameter_rules)
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
-    yield from (f"    {line}" for line in forwarded_headers.sanitizing_rules(scheme, port))
+    # Behind a load balancer or another proxy, clients still use the standard port, and their Host has none.
+    standard_port = _STANDARD_PORTS[scheme] if ingresses else port
+    is_direct = f"{{ req.fhdr(host) -m end :{port} }}"
+    yield from (f"    {line}" for line in forwarded_headers.sanitizing_rules(scheme, standard_port))
+    if port != standard_port:
+        yield f"    http-request set-header X-Forwarded-Port {port} if {is_direct}"
     if settings.trusted_proxies:
         yield from (f"    {line}" for line in trusted_proxies.offloaded_scheme_rules())
     if ingresses:
@@ -414,7 +419,12 @@ def _render_http_routing(
     if gateways is not None and gateways.clients is not None:
         yield _CLIENT
     if ingresses and scheme == "http":
-        yield _REDIRECT
+        https_port = settings.https.rpartition(":")[2]
+        if (port, int(https_port)) != tuple(_STANDARD_PORTS.values()):
+            yield f"    http-request set-var(txn.https_port) str(:{https_port}) if {is_direct}"
+            location = "https://%[var(txn.host)]%[var(txn.https_port)]%[pathq]"
+            yield f"    http-request redirect location {location} code 308 if {_NEEDS_HTTPS} {is_direct}"
+        yield f"    http-request redirect scheme https code 308 if {_NEEDS_HTTPS}"
     yield "    use_backend %[var(txn.backend)]"
 
 
@@ -546,7 +556,8 @@ _CLIENT = "    http-request set-header Client-Cert :%[ssl_c_der,base64]: if { ss
 Source: RFC 9440, 2.2.
 """
 
-_REDIRECT = (
-    "    http-request redirect scheme https code 308 if { var(txn.site),map_str(secure.map) -m found }"
+_STANDARD_PORTS = {"http": 80, "https": 443}
+_NEEDS_HTTPS = (
+    "{ var(txn.site),map_str(secure.map) -m found }"
     f" !{{ var(txn.backend),map_str(insecure.map) -m found }} !{trusted_proxies.IS_OFFLOADED}"
 )

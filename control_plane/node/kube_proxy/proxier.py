@@ -16,7 +16,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Mapping
 
-from control_plane.api import node_addresses, v1
+from control_plane.api import node_addresses, node_load_balancers, v1
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -46,6 +46,7 @@ from control_plane.node.kube_proxy.iptables.writer import IptablesRules
 from control_plane.node.kube_proxy.ipvs.writer import IpvsRules
 from control_plane.node.kube_proxy.mode import Entry, Node, Rules
 from control_plane.node.kube_proxy.nftables.writer import NftablesRules
+from control_plane.node.kube_proxy.own_addresses import OwnAddresses
 from control_plane.node.kube_proxy.services import (
     HEADLESS,
     SERVICE_NAME,
@@ -99,6 +100,8 @@ class Proxier:
         self._service_informer.on_change(self._on_service)
         self._slice_informer.on_change(self._on_slice)
         self._node_informer.on_change(lambda _: self._mark_all_dirty())
+        self._own_address_services: set[ObjectKey] = set()
+        self._own_addresses_checked_at = clock.monotonic()
         self._ports_by_service: dict[ObjectKey, tuple[Entry, ...]] = {}
         self._rules_writer = MODES[settings.mode](settings, family, self._force_full_sync)
         self._other_modes = [mode for name, mode in MODES.items() if name != settings.mode]
@@ -115,6 +118,7 @@ class Proxier:
         self._pending_trigger_times: list[float] = []
         self._entry_quota = limits.Budget()
         self._skip_reason_by_service: dict[ObjectKey, str] = {}
+        self._used_ports_by_service: dict[ObjectKey, str] = {}
         self.sync_progress = Progress()
         self._service_route_manager = service_cidr_routes.ServiceRoutes(
             lambda: (self._service_cidrs(), self._node_ip()), clock, ipv6=self._is_ipv6
@@ -308,6 +312,10 @@ class Proxier:
 
     def _pop_dirty_services(self) -> set[ObjectKey]:
         dirty_keys, self._dirty_services = self._dirty_services, set()
+        # Programs open and close ports, and a busy cluster never waits long enough for a full sync.
+        if self._clock.monotonic() - self._own_addresses_checked_at >= self._settings.sync_period:
+            self._own_addresses_checked_at = self._clock.monotonic()
+            dirty_keys |= self._own_address_services
         if self._needs_full_sync:
             self._needs_full_sync = False
             dirty_keys = {*self._service_informer.lister.keys(), *self._ports_by_service}
@@ -319,11 +327,16 @@ class Proxier:
         node_ports, all_addresses = await node_port_addresses.select_addresses(
             self._settings, lambda: self._node_addresses(("InternalIP", "ExternalIP")), ipv6=self._is_ipv6
         )
+        # IPVS would bind the addresses to its own interface, and remove them from there later.
+        own_addresses = OwnAddresses(
+            () if self._settings.mode == IPVS else self._node_addresses(("InternalIP", "ExternalIP"))
+        )
         queue = deque(sorted(dirty_keys, key=self._creation_order_key))
         while queue:
             key = queue.popleft()
             service = self._service_informer.lister.get_by_key(key)
             ports = tuple(service_ports(service, ipv6=self._is_ipv6)) if service is not None else ()
+            ports = self._with_own_addresses(key, service, ports, own_addresses)
             slices = self._service_slices(key) if ports else {}
             problem, over_quota_keys = self._entry_quota.admit(key, limits.count_rule_entries(ports, slices))
             self._report_skipped_service(key, service, problem)
@@ -344,6 +357,28 @@ class Proxier:
             node_port_addresses=None if all_addresses else tuple(node_ports),
             service_cidrs=self._service_cidrs(),
         )
+
+    def _with_own_addresses(
+        self,
+        key: ObjectKey,
+        service: v1.Service | None,
+        ports: tuple[ServicePort, ...],
+        own_addresses: OwnAddresses,
+    ) -> tuple[ServicePort, ...]:
+        """Adds the node's addresses to a Service that has them, and reports the ports that are in use."""
+        reported = self._used_ports_by_service.pop(key, "")
+        self._own_address_services.discard(key)
+        if service is None or not any(node_load_balancers.granted_ports(service)):
+            return ports
+        self._own_address_services.add(key)
+        ports, used_ports = own_addresses.add_to(service, ports)
+        if text := ", ".join(map(str, used_ports)):
+            self._used_ports_by_service[key] = text
+            if text != reported and self._recorder is not None:
+                message = f"port {text} is not served on {self._settings.node_name}, where a program uses it"
+                involved_object = {**service, "apiVersion": "v1", "kind": "Service"}
+                self._recorder.event(involved_object, "Warning", "PortInUse", message)
+        return ports
 
     def _report_skipped_service(self, key: ObjectKey, service: v1.Service | None, problem: str) -> None:
         """Logs a Service that is left out and records an Event, once while the reason stays the same."""

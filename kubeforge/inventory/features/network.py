@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kubeforge.config import bgp, gateway, monitoring, network_plugins
+from kubeforge.config import bgp, monitoring, network_plugins
 from kubeforge.inventory import clouds, model
 from kubeforge.inventory.features.description import (
     MACHINES,
@@ -146,14 +146,19 @@ def _proxy_bindings(inventory: model.Inventory, machine: model.Machine) -> Itera
 
 
 def _gateway_bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Binding]:
-    for port in gateway.PORTS:
-        yield Binding(port, "gateway-haproxy.service")
+    for scheme, port in zip(("http", "https"), inventory.settings.gateway.ports, strict=True):
+        remedy = f"set gateway.{scheme}_port to a free port"
+        yield Binding(port, "gateway-haproxy.service", remedy=remedy)
     for unit in ("gateway", "gateway-haproxy"):
         yield from loopback_binding(inventory, "gateway", monitoring.RELAYED_PORTS[unit], unit)
 
 
 def _gateway_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
-    ports = [*gateway.PORTS, *([inventory.settings.node_port_range] if inventory.cloud_provider else [])]
+    settings = inventory.settings
+    ports = [
+        *settings.gateway.ports,
+        *([settings.node_port_range] if inventory.has_service_addresses else []),
+    ]
     yield Traffic("gateway", MACHINES_AND_PODS, tuple(f"tcp {port}" for port in ports), public=True)
 
 
@@ -288,7 +293,9 @@ SERVICES = (
     ),
     Feature(
         name="metal-load-balancer",
-        runs=lambda inventory, machine: machine.is_node and inventory.cloud_provider == "metal",
+        runs=lambda inventory, machine: (
+            machine.is_node and inventory.cloud_provider == "metal" and inventory.has_service_addresses
+        ),
         role="kube_network",
         other_units=("kube-network-keepalived",),
         traffic=lambda inventory: [Traffic("metal_load_balancer", MACHINES, ("112", "icmp"))],

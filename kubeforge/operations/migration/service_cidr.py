@@ -218,7 +218,7 @@ def _target(
         fixed=fixed,
         successors=successors,
         cluster_domain=settings.cluster_domain,
-        pins_load_balancers=inventory.cloud_provider == "metal",
+        pins_load_balancers=bool(inventory.settings.metal_load_balancer.all_addresses),
         secret=(state.pki_dir / "sa.key").read_bytes(),
     )
 

@@ -109,7 +109,7 @@ def _component_flags_for(inventory: model.Inventory) -> dict[str, dict[str, str]
     )
     masks = {4: settings.node_cidr_mask_size, 6: settings.node_cidr_mask_size_ipv6}
     suffixes = {version: f"-ipv{version}" * bool(settings.pod_cidr.second) for version in masks}
-    gateway_mode = "load-balancer" if inventory.cloud_provider else "nodes"
+    gateway_mode = "load-balancer" if inventory.has_service_addresses else "nodes"
     defaults = {
         "kube-apiserver": {
             "enable-admission-plugins": "NodeRestriction",

@@ -181,6 +181,7 @@ def template_values(
         "test_image": settings.images.test or images.BUSYBOX,
         "own_image": not settings.images.test,
         "cloud_provider": inventory.cloud_provider,
+        "uses_node_addresses": settings.metal_load_balancer.node_addresses,
         "control_plane_count": len(inventory.control_plane),
         "csi": optional_features["csi"] if settings.cloud.csi else None,
         "outside": hybrid.OUTSIDE_CLOUD_LABEL

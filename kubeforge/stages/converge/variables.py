@@ -16,6 +16,7 @@ from kubeforge.config import (
     hardening,
     kubelets,
     logs,
+    metal,
     monitoring,
     network_plugins,
     registries,
@@ -31,6 +32,7 @@ from kubeforge.inventory import (
     hybrid,
     labels_and_taints,
     model,
+    reserved_ports,
     ssh_options,
     upstream,
 )
@@ -153,7 +155,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **({"kubeforge_node_cidr_mask_size_ipv6": settings.node_cidr_mask_size_ipv6} if is_dual else {}),
         "kubeforge_service_cidr": str(settings.service_cidr),
         "kubeforge_dns_address": str(inventory.dns_service_ip),
-        "kubeforge_dns_port": dns_port.choose(inventory, predates_setting=identity.predates_dns_port(state)),
+        "kubeforge_dns_port": _dns_port(inventory, state),
         **_dns_variables(settings),
         "kubeforge_node_port_range": settings.node_port_range,
         "kubeforge_api_host": inventory.api_host,
@@ -225,6 +227,10 @@ def _feature_table() -> dict[str, Any]:
     return dict(msgspec.json.decode(msgspec.json.encode(table)))
 
 
+def _dns_port(inventory: model.Inventory, state: states.ClusterState) -> int:
+    return dns_port.choose(inventory, predates_setting=identity.predates_dns_port(state))
+
+
 def _dns_variables(settings: schema.ClusterSettings) -> dict[str, Any]:
     dns = settings.dns
     result = {
@@ -287,7 +293,9 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
         return {}
     return {
         "kubeforge_gateway": {
-            "mode": "load-balancer" if inventory.cloud_provider else "nodes",
+            "mode": "load-balancer" if inventory.has_service_addresses else "nodes",
+            "http_port": settings.http_port,
+            "https_port": settings.https_port,
             "timeout": int(settings.timeout.total_seconds()),
             "max_connections": settings.max_connections,
             "max_header_kib": settings.max_header_kib,
@@ -307,7 +315,11 @@ def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> d
         "kubeforge_cloud_provider": inventory.cloud_provider,
         "kubeforge_cloud_config": clouds.render_cloud_config(inventory.settings, outputs),
     }
-    if inventory.cloud_provider == "metal":
+    if inventory.settings.metal_load_balancer.node_addresses:
+        ports = reserved_ports.for_cloud_config(inventory, _dns_port(inventory, state))
+        config = metal.node_addresses_config(ports, has_gateway=inventory.settings.gateway.enabled)
+        result["kubeforge_cloud_config"] = yaml.safe_dump(config, sort_keys=False)
+    elif inventory.cloud_provider == "metal":
         settings = inventory.settings.metal_load_balancer
         result["kubeforge_load_balancer_addresses"] = list(settings.all_addresses)
         result["kubeforge_load_balancer_interface"] = settings.interface

@@ -17,6 +17,14 @@ argument_specs:
         description: The directory on the admin host with this machine's certificates and kubeconfig files, laid out like /etc/kubernetes.
         type: path
         required: true
+      gateway_http_port:
+        description: The port on which HTTP is served.
+        type: int
+        default: 80
+      gateway_https_port:
+        description: The port on which HTTPS is served.
+        type: int
+        default: 443
       gateway_timeout:
         description: The number of seconds that a pod or a client may be idle during a request.
         type: int

@@ -5,6 +5,8 @@ __gateway_state_name: "{{ 'kubeforge-gateway' if 'gateway' in kubeforge_machine.
 __gateway_directory: /var/lib/{{ __gateway_state_name }}
 __gateway_flags:
   access-log: "{{ gateway_access_log }}"
+  http-bind-address: "{{ none if gateway_http_port | int == 80 else '*:' ~ gateway_http_port }}"
+  https-bind-address: "{{ none if gateway_https_port | int == 443 else '*:' ~ gateway_https_port }}"
   kubeconfig: "{{ __gateway_kubeconfig }}"
   max-connections: "{{ gateway_max_connections }}"
   max-header-kib: "{{ gateway_max_header_kib }}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import signal
 import subprocess
 import sys
@@ -14,9 +15,10 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import node_load_balancers
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.api.resources import EVENTS, NODES, SERVICES
+from control_plane.api.resources import EVENTS, NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, SERVICES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge.stages.builtin_objects import metal_services
@@ -41,9 +43,9 @@ class Cluster:
         self.client = client
 
     @contextlib.contextmanager
-    def running_manager(self) -> Iterator[None]:
+    def running_manager(self, text: str = CONFIG) -> Iterator[None]:
         config = self._folder / "metal.yaml"
-        config.write_text(CONFIG)
+        config.write_text(text)
         log = self._folder / "ccm.log"
         command = [
             *(sys.executable, "-m", "control_plane.cloud_controller_manager"),
@@ -215,3 +217,84 @@ async def test_deleted_service_gives_up_its_address_whatever_its_finalizers(
         await cluster.create("new", loadBalancerIP=address)
         await wait_for_address(cluster, "new", address)
         assert await cluster.is_deleted("old") or await cluster.address("old") == ""
+
+
+NODE_CONFIG = """apiVersion: metal.kubeforge.io/v1
+kind: MetalConfiguration
+nodeAddresses:
+  gateways: true
+  reservedPorts: [{protocol: TCP, first: 22, last: 22, purpose: SSH}]
+"""
+
+
+async def set_node(cluster: Cluster, name: str, address: str, ready: str = "True") -> None:
+    status = {
+        "addresses": [{"type": "InternalIP", "address": address}],
+        "conditions": [{"type": "Ready", "status": ready}],
+    }
+    await cluster.client.patch(NODES, name, {"status": status}, subresource="status")
+
+
+async def wait_for_grant(cluster: Cluster, name: str, *expected: str) -> None:
+    async def is_granted() -> bool:
+        service = await cluster.client.get(SERVICES, name, "default")
+        granted = [f"{ip}:{port}" for ip, port in node_load_balancers.granted_ports(service)]
+        return granted == list(expected)
+
+    await eventually(is_granted, f"{name} at {expected}")
+
+
+async def test_node_addresses_follow_ready_nodes_and_are_released(cluster: Cluster) -> None:
+    await cluster.client.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}})
+    await set_node(cluster, "n1", "192.0.2.1")
+    await set_node(cluster, "n2", "192.0.2.2")
+    with cluster.running_manager(NODE_CONFIG):
+        await cluster.create("dns", ports=[{"port": 53, "protocol": "UDP"}], loadBalancerIP="192.0.2.53")
+        await wait_for_grant(cluster, "dns", "192.0.2.1:53/UDP", "192.0.2.2:53/UDP")
+        await eventually(lambda: cluster.has_event("dns", "ignored: loadBalancerIP"), "a warning")
+        await set_node(cluster, "n1", "192.0.2.1", ready="False")
+        await wait_for_grant(cluster, "dns", "192.0.2.2:53/UDP")
+        await cluster.create("deleted")
+        await wait_for_grant(cluster, "deleted", "192.0.2.2:80/TCP")
+        await cluster.client.delete(SERVICES, "deleted", "default")
+        await eventually(lambda: cluster.is_deleted("deleted"), "the deletion")
+    assert await metal_services.release(cluster.client, dry_run=False) == ["Service default/dns"]
+    await wait_for_grant(cluster, "dns")
+
+
+async def test_service_cannot_take_a_node_port_of_ssh_a_pod_or_another_service(cluster: Cluster) -> None:
+    client = cluster.client
+    await set_node(cluster, "n1", "192.0.2.1")
+    await client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "other"}})
+    await client.create(SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, "other")
+    container = {"name": "c", "image": "x", "ports": [{"containerPort": 80, "hostPort": 8080}]}
+    await client.create(PODS, {"metadata": {"name": "p"}, "spec": {"containers": [container]}}, "other")
+    with cluster.running_manager(NODE_CONFIG):
+        await cluster.create("a-older", ports=[{"port": 81}])
+        await cluster.create("holder")
+        await wait_for_grant(cluster, "holder", "192.0.2.1:80/TCP")
+        for name, port, reason in (("ssh", 22, "reserved for SSH"), ("pod", 8080, "a pod's hostPort")):
+            await cluster.create(name, ports=[{"name": "a", "port": port}, {"name": "b", "port": 90}])
+            await eventually(functools.partial(cluster.has_event, name, reason), reason)
+            await wait_for_grant(cluster, name)
+    ports = [{"name": "own", "port": 81}, {"name": "taken", "port": 80}]
+    await client.patch(SERVICES, "a-older", {"spec": {"ports": ports}}, "default")
+    with cluster.running_manager(NODE_CONFIG):
+        await eventually(lambda: cluster.has_event("a-older", "in use by the Service holder"), "the conflict")
+        await wait_for_grant(cluster, "a-older", "192.0.2.1:81/TCP")
+        await client.delete(SERVICES, "holder", "default")
+        await wait_for_grant(cluster, "a-older", "192.0.2.1:80/TCP", "192.0.2.1:81/TCP")
+        await client.delete(PODS, "p", "other")
+        await wait_for_grant(cluster, "pod", "192.0.2.1:90/TCP", "192.0.2.1:8080/TCP")
+
+
+async def test_services_move_between_a_pool_and_the_node_addresses(cluster: Cluster) -> None:
+    await set_node(cluster, "n1", "192.0.2.1")
+    await cluster.create("web")
+    with cluster.running_manager():
+        await wait_for_address(cluster, "web", "192.0.2.100")
+    with cluster.running_manager(NODE_CONFIG):
+        await wait_for_grant(cluster, "web", "192.0.2.1:80/TCP")
+    with cluster.running_manager():
+        await wait_for_grant(cluster, "web")
+        await wait_for_address(cluster, "web", "192.0.2.100")

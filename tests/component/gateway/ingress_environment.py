@@ -95,6 +95,7 @@ class IngressEnvironment:
         self.space = self.spaces.add("gateway")
         self._health_port = free_port()
         self._pod_indexes = iter(_PODS)
+        self.ports = 80, 443
 
     def start(self, *flags: str) -> None:
         """``flags`` are additional controller manager flags."""
@@ -122,6 +123,7 @@ class IngressEnvironment:
             "gateway",
             *(sys.executable, "-m", "control_plane.node.gateway", f"--kubeconfig={kubeconfig}"),
             *(f"--state-dir={state}", f"--run-dir={run}", "--max-connections=500"),
+            *(f"--http-bind-address=*:{self.ports[0]}", f"--https-bind-address=*:{self.ports[1]}"),
             "--name-servers=127.0.0.1",  # in HAProxy's network namespace
             f"--healthz-bind-address=127.0.0.1:{self._health_port}",
         )
@@ -258,7 +260,7 @@ class IngressEnvironment:
     def connect(self, host: str, *, secure: bool = False, address: str = "") -> http.client.HTTPConnection:
         """With TLS, the certificate must be valid for ``host``."""
         connection = http.client.HTTPConnection(host, timeout=10)
-        connected = self.dial(443 if secure else 80, address)
+        connected = self.dial(self.ports[secure], address)
         if secure:
             context = ssl.create_default_context(cafile=str(self.server.authority.cafile))
             connected = context.wrap_socket(connected, server_hostname=host)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import signal
@@ -14,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api.node_load_balancers import Port, ingress_entry
 from tests.component.kube_proxy.proxy_machine import ProxyNode, eventually
 from tests.component.netns import run
 
@@ -336,6 +338,34 @@ def test_load_balancer_source_ranges_are_enforced(proxy_node: ProxyNode, web: An
         eventually(lambda: proxy_node.request_from("outside", "192.0.2.10", 80, timeout=0.3))
     finally:
         run("ip", "route", "del", "192.0.2.10/32")
+
+
+def test_own_address_serves_only_granted_ports_that_no_program_has(proxy_node: ProxyNode, web: Any) -> None:
+    name, address, admin = web[0], proxy_node.address, proxy_node.server.admin
+    path = f"/api/v1/namespaces/default/services/{name}"
+
+    def set_port(port: int, granted: int) -> None:
+        spec = {"type": "LoadBalancer", "ports": [{"port": port, "targetPort": 8080}]}
+        assert admin.merge_patch(path, {"spec": spec}).status == 200
+        entries = [ingress_entry(ip, [Port(granted, "TCP")]) for ip in (address, "192.0.2.77")]
+        status = {"status": {"loadBalancer": {"ingress": entries}}}
+        assert admin.merge_patch(f"{path}/status", status).status == 200
+        eventually(lambda: proxy_node.request_from("node", web[1], port, timeout=0.3))
+
+    def has_event() -> bool:
+        events = admin.get("/api/v1/namespaces/default/events").json["items"]
+        return any(item["reason"] == "PortInUse" and "2222/TCP" in item["message"] for item in events)
+
+    set_port(8000, granted=8000)
+    for origin in ("outside", "node", "pod-a"):
+        eventually(lambda origin=origin: proxy_node.request_from(origin, address, 8000, timeout=0.3))
+    assert "192.0.2.77" not in proxy_node.table()
+    set_port(8001, granted=8000)
+    assert is_refused(proxy_node, "outside", address, 8001)
+    with contextlib.closing(proxy_node.serve("node", 2222)):
+        set_port(2222, granted=2222)
+        assert proxy_node.request_from("outside", address, 2222)[0] == "node"
+        eventually(has_event)
 
 
 def test_flushed_rules_are_restored_immediately(proxy_node: ProxyNode, web: Any) -> None:

@@ -16,6 +16,7 @@ __all__ = ["SCENARIOS", "WITHOUT_SCENARIO"]
 #: The controllers that have no scenario, and why.
 WITHOUT_SCENARIO = {
     "backup-metrics-controller": "It only copies a ConfigMap into metrics.",
+    "pending-load-balancer-controller": "It only records Events.",
     "persistentvolume-expander-controller": "It only records Events.",
     "selinux-warning-controller": "It only records Events and metrics.",
 }

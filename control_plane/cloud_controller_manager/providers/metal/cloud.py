@@ -80,7 +80,10 @@ class MetalCloud:
     instances: Instances | None = None
     routes: Routes | None = None
 
-    def __init__(self, pools: Sequence[config.Pool]) -> None:
+    def __init__(
+        self, pools: Sequence[config.Pool], node_addresses: config.NodeAddresses | None = None
+    ) -> None:
+        self.node_addresses = node_addresses
         self.load_balancers: LoadBalancers | None = MetalLoadBalancers(Addresses(pools))
 
     async def start(self) -> None:
@@ -95,4 +98,4 @@ def make(config_file: str) -> MetalCloud:
 
     Raises: UsageError.
     """
-    return MetalCloud(config.load(config_file))
+    return MetalCloud(*config.load_with_node_addresses(config_file))

@@ -6,12 +6,18 @@
     - name: default
       addresses: [10.0.0.10-10.0.0.20, 10.0.0.32/28]
 
+``nodeAddresses`` replaces ``pools`` if Services use the nodes' own addresses:
+
+    nodeAddresses:
+      reservedPorts: [{protocol: TCP, first: 22, last: 22, purpose: SSH}]
+
 Source: MetalLB's IPAddressPool for the words (autoAssign, avoidBuggyIPs).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Literal
 
 import msgspec
 
@@ -40,10 +46,29 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     avoid_buggy_ips: bool = False
 
 
-class MetalConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ReservedPorts(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A range of the nodes' ports that no Service gets. Events name its ``purpose``."""
+
+    protocol: Literal["TCP", "UDP", "SCTP"]
+    first: int
+    last: int
+    purpose: str
+
+
+class NodeAddresses(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, rename="camel"):
+    """Services use the nodes' own addresses. With ``gateways``, the listeners of Gateways do too."""
+
+    reserved_ports: tuple[ReservedPorts, ...] = ()
+    gateways: bool = False
+
+
+class MetalConfiguration(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, rename="camel"
+):
     """The contents of the ``--cloud-config`` file."""
 
-    pools: tuple[PoolSettings, ...]
+    pools: tuple[PoolSettings, ...] = ()
+    node_addresses: NodeAddresses | None = None
 
 
 class Pool(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,20 +104,30 @@ def load(path: str) -> tuple[Pool, ...]:
 
     Raises: UsageError.
     """
+    return load_with_node_addresses(path)[0]
+
+
+def load_with_node_addresses(path: str) -> tuple[tuple[Pool, ...], NodeAddresses | None]:
+    """Loads the address pools, or else the settings for the nodes' addresses.
+
+    Raises: UsageError.
+    """
     if not path:
         raise UsageError("--cloud-config: the provider metal needs a file with its address pools")
     settings = configfile.load(
         path, MetalConfiguration, api_version=API_VERSION, name=KIND, flag="cloud-config"
     )
     try:
-        return parse_pools(settings)
+        return parse_pools(settings), settings.node_addresses
     except ValueError as error:
         raise UsageError(f"--cloud-config {path}: {error}") from error
 
 
 def parse_pools(settings: MetalConfiguration) -> tuple[Pool, ...]:
     """Validates and parses the pools. Raises: ValueError with the field and cause."""
-    if not settings.pools:
+    if settings.pools and settings.node_addresses:
+        raise ValueError("nodeAddresses: cannot be combined with pools")
+    if not settings.pools and not settings.node_addresses:
         raise ValueError("pools: at least one is needed")
     pools: list[Pool] = []
     for number, item in enumerate(settings.pools):

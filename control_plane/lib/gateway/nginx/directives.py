@@ -127,7 +127,9 @@ def _location_rules(
         yield "http-request set-log-level silent"
     if options.force_ssl_redirect:
         is_plain_http = f"!{{ ssl_fc }} !{trusted_proxies.IS_OFFLOADED}"
-        yield f"{rewrites.redirect_rule(308, 'https://$host$request_uri')} if {is_plain_http}"
+        # The frontend sets the port if the gateway has other ports than 80 and 443.
+        location_header = "https://%[var(txn.host)]%[var(txn.https_port)]%[var(txn.uri)]"
+        yield f"http-request return status 308 hdr Location {location_header} if {is_plain_http}"
     if location.host_options.client_tls:
         yield from client_tls.client_certificate_rules(location.host_options.client_tls, output)
     if options.cors:

@@ -1,4 +1,4 @@
-"""The port of cluster-dns, and the preflight checks of the ports that our services need."""
+"""The nodes' ports: those of cluster DNS and the gateway, those kept from Services, and their checks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ import msgspec
 import pytest
 import yaml
 
+from control_plane.cloud_controller_manager.providers.metal import config as metal_config
+from kubeforge import errors
 from kubeforge.inventory import dns_port, load, model
+from kubeforge.inventory.features import table as features
 from kubeforge.stages.converge import variables
 from kubeforge.stages.preflight import facts, port_conflicts
 from kubeforge.state import identity
@@ -81,3 +84,47 @@ def test_preflight_follows_flags_that_move_a_port(tmp_path: Path) -> None:
     inventory = inventory_with(tmp_path, component_flags=flags)
     assert conflicts(inventory, "port=*:4443 - other\nport=*:10248 - other") == []
     assert conflicts(inventory, "port=*:4444 - other")
+
+
+def test_gateway_port_in_use_has_a_remedy_that_works(tmp_path: Path) -> None:
+    nginx = "port=0.0.0.0:80 nginx.service nginx"
+    (problem,) = conflicts(inventory_with(tmp_path, gateway={"enabled": True}), nginx)
+    assert problem.endswith("or set gateway.http_port to a free port")
+    assert conflicts(inventory_with(tmp_path, gateway={"enabled": True, "http_port": 8080}), nginx) == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"gateway": {"enabled": True, "http_port": 22}}, "reserved for SSH"),
+        ({"gateway": {"enabled": True, "https_port": 4443}}, "metrics API"),
+        ({"gateway": {"enabled": True, "http_port": 443}}, "is for HTTPS"),
+        ({"metal_load_balancer": {"node_addresses": True, "addresses": ["10.0.0.99"]}}, "address pools"),
+        ({"metal_load_balancer": {"node_addresses": True}, "proxy_mode": "ipvs"}, "does not work with"),
+    ],
+)
+def test_conflicting_port_settings_are_rejected(tmp_path: Path, settings: dict, message: str) -> None:
+    with pytest.raises(errors.ConfigError, match=message):
+        inventory_with(tmp_path, **settings)
+
+
+def test_services_on_node_addresses_leave_the_clusters_ports_alone(tmp_path: Path) -> None:
+    inventory = inventory_with(
+        tmp_path, metal_load_balancer={"node_addresses": True}, gateway={"enabled": True, "http_port": 8080}
+    )
+    values = variables.cluster_variables(inventory, states.ClusterState(tmp_path / "state"))
+    (tmp_path / "cloud.conf").write_text(values["kubeforge_cloud_config"])
+    _, settings = metal_config.load_with_node_addresses(str(tmp_path / "cloud.conf"))
+    assert settings is not None
+    reserved = {
+        (item.protocol, port) for item in settings.reserved_ports for port in range(item.first, item.last + 1)
+    }
+    machine = inventory.machines[0]
+    bound = {
+        (item.protocol.upper(), item.port) for item in port_conflicts.required_bindings(inventory, machine)
+    }
+    assert bound - reserved == {("TCP", 2381)}  # It is on the loopback address.
+    assert {("TCP", 22), ("UDP", 30000)} <= reserved
+    assert reserved.isdisjoint({("TCP", 80), ("TCP", 53), ("UDP", 53), ("UDP", 443)})
+    assert values["kubeforge_gateway"]["mode"] == "nodes"
+    assert not features.machines_with(inventory, "metal-load-balancer")
