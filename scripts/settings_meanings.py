@@ -340,6 +340,10 @@ SECTIONS = (
             "node_storage.default": (
                 "Makes this the default StorageClass, unless the cluster has another one."
             ),
+            "node_storage.classes": (
+                "More StorageClasses for the same volumes, such as `[local-path]` for manifests that were "
+                "written for k3s. An existing class of that name is replaced."
+            ),
             "volume_tools": (
                 "The [packages to install](storage.md#nfs-and-iscsi) on the nodes: any of `nfs`, `iscsi`, "
                 "`lvm` and `cryptsetup`. Removing an entry does not uninstall it."

@@ -6,14 +6,13 @@ import asyncio
 import os
 import sys
 import webbrowser
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from kubeforge import api_session, errors
 from kubeforge.cli import common, output, signals
-from kubeforge.inventory import model
-from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import cluster, server
 
 
@@ -35,23 +34,34 @@ def dashboard(
         ),
     ] = True,
     inventory: common.InventoryOption = None,
+    kubeconfig: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Show the cluster of this kubeconfig, such as that of `kubeforge dev`.",
+            show_default=False,
+        ),
+    ] = None,
 ) -> None:
     """Serve a read-only web dashboard on this computer, with nodes, pods, load and problems."""
-    cluster_inventory, state = common.open_cluster(inventory)
-    common.require_state(cluster_inventory, state)
+    if kubeconfig is not None and inventory is not None and inventory.paths:
+        raise typer.BadParameter("--kubeconfig cannot be combined with --inventory")
+    if kubeconfig is not None:
+        cluster_view = cluster.Cluster(kubeconfig=kubeconfig)
+    else:
+        cluster_inventory, state = common.open_cluster(inventory)
+        common.require_state(cluster_inventory, state)
+        cluster_view = cluster.Cluster(cluster_inventory, state)
     with signals.interrupt_on_signals():
         try:
             api_session.run_coroutine(
-                _serve_dashboard(cluster_inventory, state, port, browser=browser and _has_display())
+                _serve_dashboard(cluster_view, port, browser=browser and _has_display())
             )
         except KeyboardInterrupt:
             return
 
 
-async def _serve_dashboard(
-    inventory: model.Inventory, state: states.ClusterState, port: int, *, browser: bool
-) -> None:
-    cluster_view = cluster.Cluster(inventory, state)
+async def _serve_dashboard(cluster_view: cluster.Cluster, port: int, *, browser: bool) -> None:
     dashboard = server.Dashboard(cluster_view)
     try:
         url = await dashboard.start(port)
@@ -60,7 +70,7 @@ async def _serve_dashboard(
             [f"cannot listen on local port {port}: {error.strerror}"], hint="omit --port to pick a free one"
         ) from error
     output.echo(
-        f"{inventory.settings.name}: {url}\nAnybody on this computer who has this URL can view the cluster."
+        f"{cluster_view.name}: {url}\nAnybody on this computer who has this URL can view the cluster."
     )
     output.echo("Press Ctrl-C to stop.")
     if browser:

@@ -21,6 +21,14 @@ from kubeforge.dev.check import model
 CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
 """Arguments after the options belong to the user's command."""
 _NOT_FOUND = 127
+_COMMAND = "a COMMAND"
+#: The options that start no cluster for the user, with the others that they use.
+_ONLY_WITH = {"--stop": ("--port",), "--check": ("--output", "--flag", _COMMAND), "--assets": ()}
+_NOT_WITH = {
+    "--background": (_COMMAND,),
+    "--faults": ("--accidents",),
+    "--nodes-file": ("--nodes", "--node-capacity", "--node-labels", "--node-taints", "--node-zones"),
+}
 _Texts = list[str] | None
 _Paths = list[Path] | None
 
@@ -134,10 +142,38 @@ def dev(
     ] = "",
 ) -> int:
     """Start a Kubernetes API on this computer, with controllers, a scheduler and simulated nodes."""
+    given = {
+        "--stop": stop,
+        "--check": check,
+        "--assets": assets,
+        "--nodes-file": nodes_file,
+        "--nodes": nodes != 1,
+        "--node-capacity": node_capacity,
+        "--node-labels": node_labels,
+        "--node-taints": node_taints,
+        "--node-zones": node_zones,
+        "--pods": pods,
+        "--stages": stages,
+        "--service": service,
+        "--user": user,
+        "--apply": apply,
+        "--restore": restore,
+        "--snapshot": snapshot,
+        "--faults": faults,
+        "--accidents": accidents,
+        "--data": data,
+        "--port": port,
+        "--background": stay,
+        "--output": output != model.Format.TEXT,
+        "--flag": flag,
+        _COMMAND: command,
+    }
+    _reject_ignored_options([name for name, value in given.items() if value])
+    component_flags = [f"--{text.removeprefix('--')}" for text in flag or ()]
     if stop:
         return _stop_background_cluster(port)
     if check:
-        return _check_manifests([*check, *map(Path, command or ())], output)
+        return _check_manifests([*check, *map(Path, command or ())], output, component_flags)
     if assets:
         return _print_test_assets_path()
     flag_values: tuple[tuple[str, Iterable[object]], ...] = (
@@ -162,12 +198,10 @@ def dev(
         accidents=accidents,
         arguments=(
             *(f"--{name}={value}" for name, values in flag_values for value in values),
-            *(f"--{text.removeprefix('--')}" for text in flag or ()),
+            *component_flags,
         ),
     )
     if stay:
-        if command:
-            raise typer.BadParameter("--background cannot be combined with a COMMAND")
         cluster = background.start(options, background.default_clusters_dir())
         _print_access(cluster.ready.server, cluster.ready.kubeconfig)
         console.print("Stop it with: kubeforge dev --stop", soft_wrap=True)
@@ -188,13 +222,29 @@ def dev(
     raise errors.DevError("the cluster was stopped by another process")
 
 
-def _check_manifests(paths: list[Path], report_format: model.Format) -> int:
+def _reject_ignored_options(given: list[str]) -> None:
+    """Raises: typer.BadParameter if one of the options would have no effect."""
+    for option in given:
+        for other in given:
+            is_unused = option in _ONLY_WITH and other not in (option, *_ONLY_WITH[option])
+            if is_unused or other in _NOT_WITH.get(option, ()):
+                hint = (
+                    "; list those manifests after --check too"
+                    if (option, other) == ("--check", "--apply")
+                    else ""
+                )
+                raise typer.BadParameter(f"{option} cannot be combined with {other}{hint}")
+    if "--output" in given and "--check" not in given:
+        raise typer.BadParameter("--output requires --check")
+
+
+def _check_manifests(paths: list[Path], report_format: model.Format, flags: list[str]) -> int:
     from kubeforge.dev.check import reports, run
 
     misplaced_option = next((str(path) for path in paths if str(path).startswith("--")), "")
     if misplaced_option:
         raise typer.BadParameter(f"{misplaced_option} must come before --check")
-    report = run.check(paths)
+    report = run.check(paths, flags)
     printing.echo(reports.write(report, report_format), nl=False)
     return run.FINDINGS_EXIT_CODE if report.error_count else 0
 

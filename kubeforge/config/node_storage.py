@@ -16,7 +16,7 @@ class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the StorageClass for node-local volumes.
 
     `enabled` defaults to true outside clouds. `path` is the volume directory on each node. `default` makes it
-    the default StorageClass, unless the cluster already has one.
+    the default StorageClass, unless the cluster already has one. `classes` are more names for the class.
     """
 
     enabled: bool | None = None
@@ -27,6 +27,15 @@ class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = "/var/lib/kubeforge/volumes"
     default: bool = True
+    classes: tuple[
+        Annotated[
+            str,
+            msgspec.Meta(
+                pattern=r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$", description="a name like local-path"
+            ),
+        ],
+        ...,
+    ] = ()
 
 
 def is_enabled(settings: NodeStorageSettings, provider: str) -> bool:

@@ -40,6 +40,7 @@ controller.setup()
 _SKIP_WARNINGS = re.compile(
     r"Failed to parse|Unable to parse|Skipping|Found duplicate|No inventory was parsed"
 )
+_UNREADABLE_WARNINGS = re.compile(r"Failed to parse|Unable to parse|No inventory was parsed")
 _HARMLESS_WARNINGS = re.compile(
     r"Invalid characters were found in group names|Found both group and host with same name"
 )
@@ -118,12 +119,13 @@ def _vault_secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str
 class AnsibleInventory:
     """An inventory parsed by Ansible: hosts and groups, with variables loaded on demand."""
 
-    def __init__(self, sources: model.Sources) -> None:
-        """Parse the inventory.
+    def __init__(self, sources: model.Sources, skipped_parts: list[str] | None = None) -> None:
+        """Parse the inventory. If `skipped_parts` is given, it gets what Ansible only warns about.
 
         Raises: errors.ConfigError if Ansible cannot read it or would skip part of it.
         """
         _clear_caches()
+        self._skipped_parts = skipped_parts
         self._loader = _Loader()
         secrets = _vault_secrets(sources, self._loader)
         self._loader.set_vault_secrets(secrets)
@@ -221,6 +223,10 @@ class AnsibleInventory:
         problems = ansible_errors.explain_skipped_parts(
             [event for event in events if _SKIP_WARNINGS.search(event.msg)], self.locations
         )
+        is_unreadable = any(_UNREADABLE_WARNINGS.search(event.msg) for event in events)
+        if problems and self._skipped_parts is not None and not is_unreadable:
+            self._skipped_parts += problems
+            return
         if problems:
             raise errors.ConfigError(problems, hint=ansible_errors.hint_for_problems(problems))
         for warning in warnings:
@@ -304,7 +310,9 @@ class Variables:
 
 def _to_unevaluated_value(value: Any) -> Any:
     if isinstance(value, Mapping):
-        result = {str(key): _to_unevaluated_value(item) for key, item in value.items()}
+        result = {
+            AnsibleTagHelper.as_native_type(key): _to_unevaluated_value(item) for key, item in value.items()
+        }
         return None if None in result.values() else result
     if isinstance(value, (list, tuple)):
         items = [_to_unevaluated_value(item) for item in value]

@@ -14,7 +14,7 @@ from kubeforge.inventory.importers.result import NOT_COPIED, Imported, format_ta
 
 _DOCUMENTS = {"kubeadm": (kubeadm.convert, kubeadm.KINDS), "k0sctl": (k0sctl.convert, k0sctl.KINDS)}
 KINDS = ("kubespray", "k3s-ansible", *_DOCUMENTS)
-#: The groups of k3s-ansible, of its versions before 2023, and of their forks.
+#: The groups of k3s-ansible, of its versions before 2023, and of their forks, also with the prefix `k3s_`.
 _K3S_GROUPS = {
     "server": ("server", "servers", "master", "masters"),
     "agent": ("agent", "agents", "node", "nodes", "worker", "workers"),
@@ -39,16 +39,20 @@ def import_installer_file(kind: str, sources: model.Sources) -> Imported:
                 [f"{path}: not a {kind} file: none of its documents is a {' or '.join(kinds)}"]
             )
         return importer(documents)
-    reader = load.open_reader(sources)
+    skipped_parts: list[str] = []
+    reader = load.open_reader(sources, skipped_parts)
     unevaluable: dict[str, str] = {}
     reader.unevaluable_variables = unevaluable
     result = _import_kubespray(reader) if kind == "kubespray" else _import_k3s(reader)
     result.unsupported |= {name: f"cannot be evaluated: {reason}" for name, reason in unevaluable.items()}
-    if reader.problems:
-        raise errors.ConfigError(list(dict.fromkeys(reader.problems)), hint=reader.hint)
+    # Ansible accepts these, so they are only reported.
+    problems = list(dict.fromkeys((*skipped_parts, *reader.problems)))
+    result.unsupported |= dict.fromkeys(problems, "")
     if not result.groups["control_plane"]:
         group = "kube_control_plane" if kind == "kubespray" else "server or master"
-        raise errors.ConfigError([f"{path}: not a {kind} inventory: no host is in the group {group}"])
+        raise errors.ConfigError(
+            [f"{path}: not a {kind} inventory: no host is in the group {group}", *problems]
+        )
     _remove_secrets(result.settings, "kubeforge", result)
     _hoist_shared_variables(result)
     return result
@@ -112,7 +116,9 @@ def _import_k3s(reader: load.Reader) -> Imported:
         ssh = [variable for variable in reader.variable_names(name) if variable.startswith("ansible_")]
         variables = reader.tracked_variables(name, without=ssh)
         is_server, is_agent = (
-            not set(groups).isdisjoint(variables[f"{role}_group"].read_strings() or names)
+            not set(groups).isdisjoint(
+                variables[f"{role}_group"].read_strings() or (*names, *(f"k3s_{group}" for group in names))
+            )
             for role, names in _K3S_GROUPS.items()
         )
         if is_server or is_agent:

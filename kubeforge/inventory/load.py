@@ -184,8 +184,8 @@ def _with_pool_machines(reader: Reader, inventory: model.Inventory) -> model.Inv
     )
 
 
-def open_reader(sources: model.Sources) -> Reader:
-    """Parse the inventory with Ansible.
+def open_reader(sources: model.Sources, skipped_parts: list[str] | None = None) -> Reader:
+    """Parse the inventory with Ansible. If `skipped_parts` is given, it gets what Ansible only warns about.
 
     Raises: errors.ConfigError when there is no such file, or Ansible cannot read it.
     """
@@ -204,7 +204,7 @@ def open_reader(sources: model.Sources) -> Reader:
             )
     from kubeforge.inventory import ansible_reader as reading
 
-    return Reader(reading.AnsibleInventory(sources))
+    return Reader(reading.AnsibleInventory(sources, skipped_parts))
 
 
 def _state_anchor_path(first_source: str) -> Path:

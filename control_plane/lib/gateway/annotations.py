@@ -149,3 +149,41 @@ def _find_rule(key: str) -> Rule | None:
         if rule_applies and any(fnmatch.fnmatchcase(name, pattern) for pattern in rule.names.split()):
             return rule
     return None
+
+
+def _has_only(*https_names: str) -> Callable[[str], bool]:
+    return lambda value: bool(value) and _split_comma_list(value) <= {"", *https_names}
+
+
+def _is_on(value: str) -> bool:
+    return value in ("true", "enabled")
+
+
+#: The annotations with which other controllers never serve an Ingress over plain HTTP, and for which values.
+_HTTPS_ONLY: Final[Mapping[str, Callable[[str], bool]]] = {
+    "traefik.ingress.kubernetes.io/router.entrypoints": _has_only("websecure", "https"),
+    "traefik.ingress.kubernetes.io/router.tls": _is_on,
+    "traefik.ingress.kubernetes.io/router.tls.certresolver": bool,
+    "traefik.ingress.kubernetes.io/frontend-entry-points": _has_only("websecure", "https"),
+    "traefik.ingress.kubernetes.io/redirect-entry-point": _has_only("websecure", "https"),
+    "kubernetes.io/ingress.allow-http": lambda value: value == "false",
+    "ingress.kubernetes.io/force-ssl-redirect": _is_on,
+    "haproxy.org/ssl-redirect": _is_on,
+    "nginx.org/redirect-to-https": _is_on,
+    "konghq.com/protocols": _has_only("https", "grpcs", "wss"),
+    "ingress.cilium.io/force-https": _is_on,
+    "k8s.apisix.apache.org/http-to-https": _is_on,
+    "appgw.ingress.kubernetes.io/ssl-redirect": _is_on,
+    "alb.ingress.kubernetes.io/ssl-redirect": bool,
+    "alb.ingress.kubernetes.io/listen-ports": lambda value: '"https"' in value and '"http"' not in value,
+}
+#: These also ask for a certificate or for ports, which is ignored.
+PARTLY_HONORED: Final = frozenset(
+    key for key in _HTTPS_ONLY if key.endswith(("certresolver", "listen-ports"))
+)
+
+
+def https_only_keys(annotations: Mapping[str, str]) -> set[str]:
+    """The annotations that keep an Ingress off plain HTTP."""
+    keys = annotations.keys() & _HTTPS_ONLY.keys()
+    return {key for key in keys if _HTTPS_ONLY[key](annotations[key].strip().lower())}

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 
 from control_plane.api.errors import StatusError
+from kubeforge.dev.check import k3s_kinds
 from kubeforge.dev.check.documents import Manifest
 from kubeforge.dev.check.model import Finding, Severity
 from kubeforge.dev.check.server import ServerResponse, is_custom_group
@@ -48,7 +49,9 @@ def findings_for(manifest: Manifest, response: ServerResponse) -> Iterator[Findi
                 "unknown-kind", f"{kind_text}: this version of Kubernetes does not serve it", "kind"
             )
         else:
-            hint = "add its CustomResourceDefinition to the checked files"
+            hint = (
+                k3s_kinds.advice(manifest.object) or "add its CustomResourceDefinition to the checked files"
+            )
             yield build_finding("unknown-kind", f"{kind_text}: {hint}", "kind")
         return
     for warning in response.warnings:

@@ -18,15 +18,15 @@ from kubeforge.dev.check.model import Finding, Report
 FINDINGS_EXIT_CODE = 11
 
 
-def check(paths: Sequence[Path]) -> Report:
-    """Check all manifests in `paths`.
+def check(paths: Sequence[Path], arguments: Sequence[str] = ()) -> Report:
+    """Check all manifests in `paths`. `arguments` are flags for the temporary cluster.
 
     Raises: errors.DevError if a path does not exist, no manifest is found, or the server does not start.
     """
     started_at = time.monotonic()
     sources.require_paths(paths)
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
-        cluster_future = pool.submit(launch.start, launch.Options(nodes=0))
+        cluster_future = pool.submit(launch.start, launch.Options(nodes=0, arguments=tuple(arguments)))
         stack.callback(_stop_cluster, cluster_future)
         manifests, all_findings = _read_manifests(paths)
         kubeconfig = cluster_future.result().kubeconfig

@@ -90,12 +90,29 @@ def import_k3s_hosts(hosts: Mapping[str, Host]) -> Imported:
     result.settings.setdefault("network", dict(_BACKENDS["vxlan"]))
     for host in hosts.values():
         k3s_load_balancers.import_load_balancers(host.variables, result)
-    if result.get("metal_load_balancer"):
-        result.unsupported.pop("ServiceLB", None)
+    _replace_packaged_components(result)
     result.settings.setdefault("datastore", "sqlite" if len(servers) == 1 else "etcd")
     for document in tracked_values:
         result.record_unread_values(document, _ADVICE)
     return result
+
+
+def _replace_packaged_components(result: Imported) -> None:
+    """Serve the classes of Traefik and local-path-provisioner, and do what ServiceLB does."""
+    if result.get("gateway.enabled"):
+        # Traefik does not forward to ExternalName Services either.
+        result.settings["gateway"] = {"enabled": True, "classes": ["traefik"], "external_names": False}
+        result.unsupported["Traefik"] = (
+            "the gateway serves Ingresses of the class traefik; for IngressRoutes and Middlewares, run "
+            "Traefik as an add-on (docs/coming-from.md)"
+        )
+    if result.get("node_storage.enabled") is not False:
+        set_nested_value(result.settings, "node_storage.classes", ["local-path"])
+    if result.get("metal_load_balancer"):
+        result.unsupported.pop("ServiceLB", None)
+    elif "ServiceLB" in result.unsupported and result.get("kube_proxy") is not False:
+        del result.unsupported["ServiceLB"]
+        result.settings["metal_load_balancer"] = {"node_addresses": True}
 
 
 def _parse_yaml_variable(source: TrackedValue) -> TrackedValue:
@@ -163,7 +180,7 @@ def _import_server_options(sources: list[TrackedValue], result: Imported) -> Non
     for component in ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd"):
         flags.import_arguments(result, component, _component_arguments(sources, component))
     if has_service_lb:
-        result.unsupported["ServiceLB"] = "LoadBalancer Services need metal_load_balancer.addresses"
+        result.unsupported["ServiceLB"] = "without kube-proxy, its replacement has to serve load balancers"
 
 
 def _component_arguments(sources: list[TrackedValue], component: str) -> list[flags.Argument]:

@@ -59,6 +59,7 @@ ADVICE = {
     "containerd_registry_auth": "put the credentials under registries, encrypted with ansible-vault",
     "helm_enabled": "list charts under addons",
     "ingress_nginx_enabled": "set gateway.enabled and gateway.nginx_class",
+    "local_path_provisioner_enabled": "set node_storage.classes: [local-path]",
     "cert_manager_enabled": "list its chart under addons",
     "kubernetes_audit": "set audit flags under component_flags.kube-apiserver",
     "enable_nodelocaldns": "list the cache under addons, and set dns.address",

@@ -196,6 +196,7 @@ def template_values(
         "encryption": settings.network.encryption != "none",
         "encryption_annotations": [node_addresses.WIREGUARD_KEY, node_addresses.IPSEC],
         "node_storage_driver": names.DRIVER,
+        "node_storage_classes": sorted(set(storage.classes) - {node_storage.CLASS}),
         "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
         "node_storage_default_snapshots": not has_default_snapshots,
         "class_annotations": settings.gateway.class_annotations if settings.gateway.enabled else {},

@@ -79,7 +79,10 @@ def role_input_digests(generated: Mapping[str, Any], state_root: Path) -> dict[s
 
     def digest(value: Any) -> str:
         # `plan` works on a copy of the state, in another directory.
-        encoded_value = msgspec.json.encode(value, order="sorted", enc_hook=str)
+        try:
+            encoded_value = msgspec.json.encode(value, order="sorted", enc_hook=str)
+        except TypeError:  # The user's own variables can have numbers as keys.
+            encoded_value = repr(value).encode()
         return hashlib.sha256(encoded_value.replace(root, b"")).hexdigest()[:32]
 
     cluster, hosts = generated["all"]["vars"], generated["all"]["hosts"]

@@ -7,6 +7,7 @@ import contextlib
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,7 +15,7 @@ import msgspec
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, name_of
 from control_plane.api.resources import EVENTS, NODES, PODS
-from control_plane.client import rest
+from control_plane.client import config, rest
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import api_session, errors, terminal, waiting
@@ -47,13 +48,33 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cluster:
-    """The dashboard's live view of a cluster. `revision` increases with every change."""
+    """The dashboard's live view of a cluster. `revision` increases with every change.
 
-    def __init__(self, inventory: model.Inventory, state: states.ClusterState) -> None:
+    With a `kubeconfig` instead of an inventory and its state, it has only what the API knows.
+    """
+
+    def __init__(
+        self,
+        inventory: model.Inventory | None = None,
+        state: states.ClusterState | None = None,
+        *,
+        kubeconfig: Path = Path(),
+    ) -> None:
+        """Raises: errors.ConfigError if `kubeconfig` is unusable."""
         self.revision = 1
         self.plan_status = Comparison()
-        self._inventory = inventory
-        self._state = state
+        self._installation = (inventory, state) if inventory and state else None
+        self._kubeconfig = state.super_admin_kubeconfig if state else kubeconfig
+        self._api_target: states.ClusterState | config.ClientConfig
+        if inventory and state:
+            self._api_target, self.name, self._api_url = state, inventory.settings.name, inventory.api_url
+        else:
+            try:
+                self._api_target = config.load_kubeconfig(str(kubeconfig))
+            except config.ConfigError as error:
+                raise errors.ConfigError([f"--kubeconfig: {error}"]) from error
+            self._api_url = self._api_target.server
+            self.name = self._api_url.partition("://")[2]
         self._api_error = ""
         self._informers_synced = False
         self._listers: dict[str, Callable[[], list[Object]]] = {}
@@ -69,9 +90,9 @@ class Cluster:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        filters = pending.PendingReasonsClient(self._state.super_admin_kubeconfig)
+        filters = pending.PendingReasonsClient(self._kubeconfig)
         try:
-            async with api_session.connect(self._state, api_session.Patience.BRIEF) as api:
+            async with api_session.connect(self._api_target, api_session.Patience.BRIEF) as api:
                 informers = SharedInformerFactory(api)
                 for name, resource in (("nodes", NODES), ("pods", PODS), ("events", EVENTS)):
                     informer = informers.informer(resource)
@@ -113,18 +134,8 @@ class Cluster:
         problem = ""
         try:
             await api.raw("GET", "/readyz", timeout=HEALTH_POLL_SECONDS)
-            last_backup = await record.read_last_backup(api)
-            now = time.time()
-            credentials = await users.list_credentials(api, rows.to_datetime(now))
-            self._user_credentials = [
-                {
-                    "what": f"token of {credential.user}",
-                    "ends": credential.expires.timestamp(),
-                    "renewed": True,
-                }
-                for credential in credentials
-            ]
-            self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
+            if self._installation:
+                await self._poll_records(api)
         except rest.Unavailable as error:
             problem = f"The API is unavailable: {api_session.failure_reason(error)}"
         except api_errors.StatusError as error:
@@ -132,6 +143,20 @@ class Cluster:
         if problem != self._api_error:
             self._api_error = problem
             self._bump_revision()
+
+    async def _poll_records(self, api: rest.Client) -> None:
+        last_backup = await record.read_last_backup(api)
+        now = time.time()
+        credentials = await users.list_credentials(api, rows.to_datetime(now))
+        self._user_credentials = [
+            {
+                "what": f"token of {credential.user}",
+                "ends": credential.expires.timestamp(),
+                "renewed": True,
+            }
+            for credential in credentials
+        ]
+        self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
 
     async def _sample_usage(self, api: rest.Client) -> None:
         """Sample node and pod usage. Without the metrics API, the charts stay empty."""
@@ -157,13 +182,14 @@ class Cluster:
 
     async def _poll_machines(self) -> None:
         """Ask all machines over SSH, as `kubeforge status` does."""
+        if self._installation is None:
+            return
+        inventory, state = self._installation
         try:
-            connected_inventory = provisioning.with_connections(self._inventory, self._state)
+            connected_inventory = provisioning.with_connections(inventory, state)
         except errors.KubeforgeError:
             return
-        statuses = await asyncio.to_thread(
-            machine_status.read_all, connected_inventory, self._state, limit=16
-        )
+        statuses = await asyncio.to_thread(machine_status.read_all, connected_inventory, state, limit=16)
         self._machine_rows = {
             name: {
                 "problem": reported_status.problem,
@@ -198,6 +224,10 @@ class Cluster:
         task.add_done_callback(self._tasks.discard)
 
     async def _run_plan(self) -> None:
+        if self._installation is None:
+            self._set_plan_status(Comparison(time=time.time(), error="This cluster has no inventory."))
+            return
+        inventory, state = self._installation
         loop = asyncio.get_running_loop()
 
         def report_progress(machine: str, step: str) -> None:
@@ -206,7 +236,7 @@ class Cluster:
 
         try:
             result = await asyncio.to_thread(
-                plan.run, self._inventory, self._state, rows.to_datetime(time.time()), report_progress
+                plan.run, inventory, state, rows.to_datetime(time.time()), report_progress
             )
         except errors.KubeforgeError as error:
             self._set_plan_status(Comparison(time=time.time(), error=error.message))
@@ -261,18 +291,20 @@ class Cluster:
             for node_object in node_objects
         ]
         names = [node["name"] for node in nodes]
-        current_members = members.read(self._state)
-        differences = (
-            list(removal_plan.membership_differences(self._inventory, current_members, names))
-            if self._informers_synced
-            else []
-        )
+        differences: list[str] = []
+        schedule = ""
+        if self._installation:
+            inventory, state = self._installation
+            schedule = inventory.settings.backup.schedule
+            if self._informers_synced:
+                differences += removal_plan.membership_differences(inventory, members.read(state), names)
         certificates = [*self._certificate_rows, *self._user_credentials]
         return {
             "revision": self.revision,
             "now": now,
-            "name": self._inventory.settings.name,
-            "api": self._inventory.api_url,
+            "name": self.name,
+            "has_inventory": self._installation is not None,
+            "api": self._api_url,
             "problem": self._api_error,
             "loaded": self._informers_synced,
             "nodes": nodes,
@@ -281,7 +313,7 @@ class Cluster:
             "reasons": self._pending_pod_reasons,
             "events": rows.recent_event_rows(self._listers.get("events", list)()),
             "certificates": sorted(certificates, key=lambda row: float(row["ends"])),
-            "backup": self._backup_row | {"schedule": self._inventory.settings.backup.schedule},
+            "backup": self._backup_row | {"schedule": schedule},
             "differences": differences,
             "comparison": self.plan_status,
             "attention": alerts.build_alerts(

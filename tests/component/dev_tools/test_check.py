@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
+import yaml
 
 from kubeforge import errors
 from kubeforge.cli import main
@@ -344,3 +346,58 @@ def test_service_annotations_and_classes_of_other_load_balancers_are_warnings(tm
     assert not result.error_count and (annotations.line, service_class.line) == (5, 8)
     assert annotations.message.endswith("ignored: kube-vip.io/egress")
     assert "purelb.io/purelb gets no address" in service_class.message
+
+
+def test_k3s_kinds_get_the_equivalent_addon(tmp_path: Path) -> None:
+    (tmp_path / "k3s.yaml").write_text(
+        """
+apiVersion: helm.cattle.io/v1
+kind: HelmChart
+metadata: {name: blog, namespace: kube-system}
+spec:
+  repo: https://charts.example.com
+  chart: ghost
+  version: 1.2.3
+  targetNamespace: web
+  bootstrap: true
+  valuesContent: "ingress: {enabled: false, title: 'a  b'}"
+  set: {ingress.enabled: "true"}
+---
+apiVersion: traefik.io/v1alpha1
+kind: Middleware
+metadata: {name: login}
+"""
+    )
+    chart_line, traefik_line = reports.write(run.check([tmp_path]), Format.TEXT).splitlines()[:2]
+    assert yaml.safe_load(chart_line.partition("(without bootstrap): ")[2]) == {
+        "name": "blog",
+        "namespace": "web",
+        "chart": {
+            "name": "ghost",
+            "repository": "https://charts.example.com",
+            "version": "1.2.3",
+            "values": {"ingress": {"enabled": True, "title": "a  b"}},
+        },
+    }
+    assert "addons" in traefik_line and "https://traefik.github.io/charts" in traefik_line
+
+
+def test_check_passes_flags_to_its_api_server(tmp_path: Path) -> None:
+    container = {"name": "c", "image": "x", "securityContext": {"privileged": True}}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"containers": [container]}}
+    (tmp_path / "pod.json").write_text(json.dumps(pod))
+    flag = "--flag=kube-apiserver-arg=allow-privileged=false"
+    assert main.run(["dev", flag, "--check", str(tmp_path)]) == run.FINDINGS_EXIT_CODE
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        *("--check x --apply y", "--check x --nodes 3", "--check x --background", "--check x --assets"),
+        *("--stop --check x", "--stop --data x", "--stop -- ls", "--assets --port 1", "--output json"),
+        *("--faults x --accidents y", "--nodes-file x --nodes 3", "--nodes-file x --node-zones a"),
+    ],
+)
+def test_options_that_would_be_ignored_are_rejected(arguments: str, capsys) -> None:
+    assert main.run(["dev", *arguments.split()]) == 64
+    assert re.search("cannot be combined|requires --check", capsys.readouterr().err)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ssl
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +26,7 @@ def test_ingresses_and_gateways_are_served_on_other_ports(launcher: Any, tmp_pat
         env.create_service("shop", env.pod("shop"))
         rules = [{"host": "shop.example", "http": {"paths": [ingress_path("shop", "/")]}}]
         env.create_ingress(
-            "shop", {"rules": rules}, **{"nginx.ingress.kubernetes.io/force-ssl-redirect": "true"}
+            "shop", {"rules": rules}, **{"traefik.ingress.kubernetes.io/router.entrypoints": "websecure"}
         )
         listeners = [{"name": f"p{port}", "port": port, "protocol": "HTTP"} for port in (80, 8000)]
         env.make(gateway("web", *listeners), route("blog", "blog.example", "shop", "web"))
@@ -33,6 +34,11 @@ def test_ingresses_and_gateways_are_served_on_other_ports(launcher: Any, tmp_pat
         env.wait_for_response_from("blog.example", "/", "shop")
         eventually(lambda: env.send_request("shop.example", "/a?b") == (308, "https://shop.example/a?b"))
         assert env.send_request("shop.example:8000", "/a?b") == (308, "https://shop.example:8443/a?b")
+        unverified = ssl.create_default_context()
+        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+        with unverified.wrap_socket(env.dial(8443), server_hostname="shop.example") as connection:
+            connection.sendall(b"GET / HTTP/1.1\r\nHost: shop.example:8443\r\n\r\n")
+            assert connection.recv(12) == b"HTTP/1.1 200"
         for host, port in (("blog.example", "80"), ("blog.example:8000", "8000")):
             assert env.send_request(host)[1]["headers"]["x-forwarded-port"] == port
 

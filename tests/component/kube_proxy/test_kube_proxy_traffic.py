@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import re
 import signal
+import socket
 import sys
 import time
 import urllib.request
@@ -362,9 +362,11 @@ def test_own_address_serves_only_granted_ports_that_no_program_has(proxy_node: P
     assert "192.0.2.77" not in proxy_node.table()
     set_port(8001, granted=8000)
     assert is_refused(proxy_node, "outside", address, 8001)
-    with contextlib.closing(proxy_node.serve("node", 2222)):
+    with proxy_node.node.call(lambda: socket.create_server(("", 2222))) as sshd:
         set_port(2222, granted=2222)
-        assert proxy_node.request_from("outside", address, 2222)[0] == "node"
+        sshd.settimeout(30)
+        with socket.create_connection((address, 2222), 30):
+            sshd.accept()[0].close()
         eventually(has_event)
 
 
@@ -376,8 +378,6 @@ def test_flushed_rules_are_restored_immediately(proxy_node: ProxyNode, web: Any)
 
 
 def test_connections_survive_kube_proxy_restart(proxy_node: ProxyNode, web: Any) -> None:
-    import socket
-
     _, ip, _ = web
 
     def connect() -> socket.socket:

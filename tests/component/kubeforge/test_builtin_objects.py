@@ -347,3 +347,13 @@ def test_upgrade_creates_each_nodes_token_and_deletes_those_of_an_aborted_run(cl
     assert [client.get("/api").status for client in clients] == [401, 200]
     assert credentials.revoke(inventory, state, ["w1"]) == []
     assert clients[1].get("/api").status == 401
+
+
+def test_more_names_for_node_storage_are_created_and_removed(cluster: Cluster) -> None:
+    cluster.converge({"node_storage": {"enabled": True, "classes": ["local-path"]}})
+    classes = "/apis/storage.k8s.io/v1/storageclasses"
+    assert (
+        cluster.get(f"{classes}/local-path")["provisioner"]
+        == cluster.get(f"{classes}/node-storage")["provisioner"]
+    )
+    assert list(cluster.converge({"node_storage": {"enabled": True}})) == ["delete StorageClass local-path"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import json
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
@@ -13,6 +14,7 @@ from typing import Any
 import pytest
 
 from control_plane.services.cluster_autoscaler import messages
+from kubeforge.dev import launch
 from kubeforge.inventory import load
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import cluster, server
@@ -159,3 +161,15 @@ async def test_dashboard_renders_thousand_pods_and_escapes_html(url: str, view: 
         assert "taken" not in view.run("document.title")
 
     await asyncio.to_thread(check_page)
+
+
+async def test_dashboard_shows_a_development_cluster() -> None:
+    with await asyncio.to_thread(launch.start, launch.Options(nodes=2)) as running:
+        view = cluster.Cluster(kubeconfig=running.kubeconfig)
+        async with cluster.run_updates(view), asyncio.timeout(120):
+            view.start_plan()
+            while not (data := json.loads(view.snapshot_json()))["loaded"]:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+    assert [node["name"] for node in data["nodes"]] == ["node-1", "node-2"]
+    assert (data["api"], data["problem"], data["attention"]) == (running.server, "", [])
+    assert data["comparison"]["error"] == "This cluster has no inventory."

@@ -24,7 +24,7 @@ _BUILT_IN_NAMES = {
         "off"
     ): """proxy_cache proxy_intercept_errors proxy_redirect server_tokens proxy_ssl_verify grpc_ssl_verify
         proxy_ssl_server_name gzip brotli gunzip autoindex proxy_store proxy_cookie_domain proxy_cookie_path
-        proxy_ignore_client_abort modsecurity""",
+        proxy_ignore_client_abort""",
     re.compile("on"): "proxy_pass_request_body proxy_pass_request_headers underscores_in_headers",
     re.compile(
         r"[\w ]+"
@@ -37,6 +37,14 @@ _BUILT_IN_NAMES = {
     re.compile(r"1\.1"): "proxy_http_version",
 }
 _BUILT_IN = {name: pattern for pattern, names in _BUILT_IN_NAMES.items() for name in names.split()}
+#: Restrictions that are turned off. The annotations that set one up still apply.
+_BUILT_IN |= dict.fromkeys(
+    (
+        *("ssl_verify_client", "ssl_ocsp", "ssl_reject_handshake", "ssl_early_data", "modsecurity"),
+        *("auth_basic", "auth_request", "auth_jwt", "disable_symlinks"),
+    ),
+    re.compile("off"),
+)
 _BUILT_IN["ssl_protocols"] = re.compile(r"(?=.*TLSv1\.2)(?=.*TLSv1\.3)[\w. ]+")
 
 #: Directives with an effect that the gateway does not have: compression, caching, changes to bodies and

@@ -14,6 +14,7 @@ import msgspec
 
 from control_plane.api import memo
 from control_plane.api.meta import ObjectKey
+from control_plane.lib.gateway.annotations import PARTLY_HONORED, https_only_keys
 from control_plane.lib.gateway.model import Protocol
 from control_plane.lib.gateway.nginx import paths, snippets, values, variables
 from control_plane.lib.gateway.nginx.values import choice_parser, number_parser, parse_boolean
@@ -221,7 +222,11 @@ def parse(annotations: Mapping[str, str], namespace: str) -> tuple[Options, dict
     options, unread_annotations = (
         _parse_annotations_cached(nginx_items, namespace) if nginx_items else (DEFAULTS, {})
     )
-    return options, {key: "" for key in annotations if not key.startswith(PREFIX)} | unread_annotations
+    if https_only := https_only_keys(annotations):
+        options = msgspec.structs.replace(options, force_ssl_redirect=True)
+    honored_keys = https_only - PARTLY_HONORED
+    other_keys = (key for key in annotations if not key.startswith(PREFIX) and key not in honored_keys)
+    return options, dict.fromkeys(other_keys, "") | unread_annotations
 
 
 @memo.bounded_cache(8192)

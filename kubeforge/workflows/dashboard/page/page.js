@@ -153,7 +153,7 @@ const draw = {
       const known = new Set(data.nodes.map((one) => one.name));
       for (const [name, machine] of Object.entries(data.machines)) if (!known.has(name)) rows.push({ name, machine });
       fill(body, rows, (one) => one.name, (one) => {
-        const services = one.machine ? (one.machine.problem ? tone("bad", one.machine.problem) : one.machine.down.length ? tone("bad", `down: ${one.machine.down.join(", ")}`) : tone("ok", `${one.machine.count} active`)) : make("span", { class: "soft" }, "checking ...");
+        const services = one.machine ? (one.machine.problem ? tone("bad", one.machine.problem) : one.machine.down.length ? tone("bad", `down: ${one.machine.down.join(", ")}`) : tone("ok", `${one.machine.count} active`)) : make("span", { class: "soft" }, data.has_inventory ? "checking ..." : "unknown");
         if (!one.has) return make("tr", {}, make("td", {}, one.name), make("td", { class: "soft", colspan: 4 }, "not a Kubernetes node"), make("td", {}, services), make("td", {}), make("td", {}));
         const state = one.ready ? (one.tone === "ok" ? tone("ok", "Ready") : tone("warn", one.why)) : tone("bad", "Not ready");
         return make("tr", {},
@@ -252,8 +252,8 @@ const draw = {
     return [make("div", { class: "grid" }, panel("w12", "Machines", known),
       panel("w12", "Configuration drift", make("p", { class: "soft" }, words("Compares files, packages, services, certificates and objects with the inventory, as `kubeforge plan` does. Nothing is changed.")), make("br"), make("div", { class: "toolbar" }, button, said), found)), () => {
       const { comparison, differences } = data;
-      fill(known, differences.length ? differences : [""], String, (text) => make("li", {}, text ? tone("warn", text) : tone("ok", "The cluster's machines match the inventory.")));
-      button.disabled = comparison.running;
+      fill(known, differences.length ? differences : [""], String, (text) => make("li", {}, text ? tone("warn", text) : !data.has_inventory ? "This cluster has no inventory." : tone("ok", "The cluster's machines match the inventory.")));
+      button.disabled = comparison.running || !data.has_inventory;
       const text = comparison.running ? comparison.step : comparison.error || (comparison.time ? (comparison.items.length ? `${plural(comparison.items.length, "difference")} at ${clock(comparison.time)}; \`kubeforge up\` applies the changes.` : `No differences at ${clock(comparison.time)}.`) : "");
       said.replaceChildren(...words(text));
       const groups = new Map();

@@ -30,6 +30,7 @@ SERVED = {"h.example": ["/ default_a_80"]}
         f"{NGINX}/denylist-source-range=fe80::1%x",
         f"{NGINX}/configuration-snippet=internal;",
         f"{NGINX}/enable-modsecurity=true",
+        f"{NGINX}/server-snippet=ssl_verify_client on;",
         "ingress.kubernetes.io/auth-type=basic",
         "internal.example.com/auth-url=https://auth.example",
         "nginx.org/basic-auth-secret=users",
@@ -88,6 +89,34 @@ def test_unsupported_ingress_controller_annotations_get_event(annotation: str) -
     assert [(problem.reason, key in problem.message) for problem in plan.faults] == [
         ("UnsupportedAnnotation", True)
     ]
+
+
+@pytest.mark.parametrize("directive", ["ssl_verify_client", "auth_basic", "auth_request", "ssl_ocsp"])
+def test_snippet_that_turns_a_restriction_off_is_served(directive: str) -> None:
+    plan = plan_ingresses(make_ingress("one", SPEC, **{f"{NGINX}/server-snippet": f"{directive} off;"}))
+    assert (routes_by_host(plan), plan.faults) == (SERVED, ())
+
+
+@pytest.mark.parametrize(
+    ("annotation", "is_https_only"),
+    [
+        ("traefik.ingress.kubernetes.io/router.entrypoints=websecure", True),
+        ("traefik.ingress.kubernetes.io/router.entrypoints=web,websecure", False),
+        ("traefik.ingress.kubernetes.io/router.tls=true", True),
+        ("traefik.ingress.kubernetes.io/router.tls=false", False),
+        ("kubernetes.io/ingress.allow-http=false", True),
+        ("konghq.com/protocols=https", True),
+        ('alb.ingress.kubernetes.io/listen-ports=[{"HTTPS": 443}]', True),
+        ('alb.ingress.kubernetes.io/listen-ports=[{"HTTP": 80}, {"HTTPS": 443}]', False),
+    ],
+)
+def test_https_only_annotations_redirect_plain_http(annotation: str, is_https_only: bool) -> None:
+    key, _, value = annotation.partition("=")
+    routes = routes_by_host(plan_ingresses(make_ingress("one", SPEC, **{key: value})))
+    forced = routes_by_host(
+        plan_ingresses(make_ingress("one", SPEC, **{f"{NGINX}/force-ssl-redirect": "true"}))
+    )
+    assert routes == (forced if is_https_only else SERVED)
 
 
 def test_annotations_of_other_tools_get_no_event() -> None:

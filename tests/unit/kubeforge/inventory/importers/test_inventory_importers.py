@@ -172,6 +172,14 @@ def test_k3s_groups_master_and_node_are_imported_and_unevaluable_values_listed(t
         assert f"{name}: cannot be evaluated" in output
 
 
+def test_k3s_manifests_find_their_classes_and_load_balancer(tmp_path, capsys):
+    content = "server: {hosts: {10.0.0.1: {}}}"
+    inventory, output = convert_inventory("k3s-ansible", content, tmp_path, capsys)
+    settings = inventory.settings
+    assert (settings.gateway.classes, settings.node_storage.classes) == (("traefik",), ("local-path",))
+    assert settings.metal_load_balancer.node_addresses and "Middlewares" in output
+
+
 def test_kubespray_metallb_ip_range_is_imported_although_other_values_cannot_be_evaluated(tmp_path, capsys):
     content = """
         all:
@@ -205,3 +213,19 @@ def test_k0sctl_private_interface_is_explained_unless_the_address_is_known(tmp_p
     output = " ".join(convert_inventory("k0sctl", content, tmp_path, capsys)[1].split())
     assert "[1].privateInterface: set this machine's kubeforge_address to its address on eth1" in output
     assert "[2].privateInterface" not in output and "no equivalent" not in output
+
+
+@pytest.mark.parametrize(
+    ("kind", "content", "note"),
+    [
+        ("k3s-ansible", "[k3s_server]\n10.0.0.1\n[k3s_agent]\n10.0.0.2", ""),
+        ("k3s-ansible", "server: {hosts: {10.0.0.1: {}}, vars: {a: 1, a: 2}}", "duplicate key"),
+        ("k3s-ansible", "server: {hosts: {10.0.0.1: {}}, other: {}}", "other"),
+        ("kubespray", "[kube_control_plane]\none ip=10.0.0.1\n[controlplane]\ntwo", "controlplane"),
+        ("kubespray", "[kube_control_plane]\none ip=10.0.0.1 node_taints=word", "is not a taint"),
+    ],
+)
+def test_what_ansible_accepts_is_converted_with_a_note(tmp_path, capsys, kind, content, note):
+    inventory, output = convert_inventory(kind, content, tmp_path, capsys)
+    assert [machine.address for machine in inventory.control_plane] == ["10.0.0.1"]
+    assert note in output
