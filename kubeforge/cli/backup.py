@@ -99,6 +99,8 @@ def backup(
 ) -> None:
     """Back up all objects of the running cluster to a file. If KUBEFORGE_PASSPHRASE is set, the file also
     contains the encryption keys of Secrets."""
+    if verify + show + fetching > 1 or (file and (show or fetching)):
+        raise errors.UsageError("use only one of --verify, --list and --fetch; only --verify takes a FILE")
     if verify:
         _verify_backup(file, inventory)
         return
