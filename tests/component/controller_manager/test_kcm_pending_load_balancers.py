@@ -22,7 +22,8 @@ def test_only_services_that_no_controller_has_picked_up_get_an_event(launch, tmp
         ({"name": "class"}, {"loadBalancerClass": "example.com/other"}),
         ({"name": "plain"}, {}),
     ):
-        assert server.admin.post(f"{NAMESPACE}/services", {"metadata": metadata, "spec": spec | more}).status == 201
+        service = {"metadata": metadata, "spec": spec | more}
+        assert server.admin.post(f"{NAMESPACE}/services", service).status == 201
 
     def messages() -> dict[str, str]:
         events = server.admin.get(f"{NAMESPACE}/events").json["items"]
