@@ -11,7 +11,7 @@ from control_plane.api import load_balancer_annotations, meta, node_load_balance
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object
 from control_plane.api.node_load_balancers import Port
-from control_plane.api.resources import NODES, PODS, SERVICES, GroupVersionResource
+from control_plane.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, GroupVersionResource
 from control_plane.client.controller import Controller
 from control_plane.cloud_controller_manager.context import CloudContext
 from control_plane.cloud_controller_manager.controllers.service import (
@@ -39,6 +39,23 @@ def _trim_pod(pod: Object) -> Object:
     return {"metadata": _identity(pod), "hostPorts": list(node_ports.host_ports(pod))}
 
 
+def _trim_slice(item: Object) -> Object:
+    endpoints = item.get("endpoints") or ()
+    return {
+        "metadata": _identity(item),
+        "service": meta.labels_of(item).get("kubernetes.io/service-name") or "",
+        "nodes": [
+            endpoint.get("nodeName")
+            for endpoint in endpoints
+            if (endpoint.get("conditions") or {}).get("serving") is not False
+        ],
+    }
+
+
+def _is_local(service: Object) -> bool:
+    return bool(service["spec"].get("externalTrafficPolicy") == "Local")
+
+
 def _node_fingerprint(node: Object) -> object:
     return bool(eligible_nodes([node], machines=False)), trim_node_fields(node)["status"]
 
@@ -56,6 +73,10 @@ class NodeAddressController:
         self._pod_informer = context.informers.informer(
             PODS, field_selector=_UNFINISHED_PODS, transform=_trim_pod
         )
+        self._slice_informer = context.informers.informer(ENDPOINT_SLICES, transform=_trim_slice)
+        self._slice_informer.add_index(
+            "service", lambda item: [f"{meta.namespace_of(item)}/{item['service']}"]
+        )
         self._controller: Controller[str] = Controller(
             "service-lb-controller", self.reconcile, workers=1, clock=context.clock
         )
@@ -66,6 +87,7 @@ class NodeAddressController:
             on_add=self._enqueue, on_update=self._on_node_update, on_delete=self._enqueue
         )
         self._pod_informer.add_handler(on_delete=self._on_pod_deleted)
+        self._slice_informer.on_change(self._on_slice)
 
     def _enqueue(self, _: Object) -> None:
         self._controller.enqueue(_SYNC)
@@ -82,8 +104,18 @@ class NodeAddressController:
         if pod["hostPorts"]:
             self._enqueue(pod)
 
+    def _on_slice(self, item: Object) -> None:
+        service = self._service_informer.lister.get(item["service"], meta.namespace_of(item))
+        if service is not None and _is_local(service):
+            self._on_service(service)
+
     async def run(self) -> None:
-        for informer in (self._service_informer, self._node_informer, self._pod_informer):
+        for informer in (
+            self._service_informer,
+            self._node_informer,
+            self._pod_informer,
+            self._slice_informer,
+        ):
             await informer.wait_for_sync()
         await self._controller.run()
 
@@ -130,7 +162,9 @@ class NodeAddressController:
             return []
 
     async def _serve(self, service: Object, grant: node_ports.Grant, nodes: list[Object]) -> None:
-        addresses = node_ports.node_addresses(nodes, service)
+        slices = self._slice_informer.lister.by_index("service", str(meta.key_of(service)))
+        local_nodes = {name for item in slices for name in item["nodes"]} if _is_local(service) else set()
+        addresses = node_ports.node_addresses(nodes, service, local_nodes)
         if not addresses:
             self._report(service, "no node that may serve load balancers has an address of its IP family")
         elif grant.problem:

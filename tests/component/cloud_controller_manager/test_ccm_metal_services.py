@@ -13,15 +13,25 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import jinja2
 import pytest
+import yaml
 
 from control_plane.api import node_load_balancers
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.api.resources import EVENTS, NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, SERVICES
+from control_plane.api.resources import (
+    ENDPOINT_SLICES,
+    EVENTS,
+    NAMESPACES,
+    NODES,
+    PODS,
+    SERVICE_ACCOUNTS,
+    SERVICES,
+)
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from kubeforge.stages.builtin_objects import metal_services
+from kubeforge.stages.builtin_objects import manifests, metal_services
 
 _ROOT = Path(__file__).parents[3]
 _SECONDS = 60.0
@@ -102,12 +112,16 @@ async def eventually(check: Callable[[], Awaitable[Any]], what: str) -> None:
 @pytest.fixture
 async def cluster(launcher: Any, tmp_path: Path) -> AsyncIterator[Cluster]:
     server = launcher()
-    kubeconfig = server.kubeconfig("system:cloud-controller-manager", "system:masters")
+    kubeconfig = server.kubeconfig()
     try:
         async with Client(load_kubeconfig(str(kubeconfig))) as client:
             # A node of bare metal: nobody gives it a provider id.
             await client.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})
-            yield Cluster(kubeconfig, tmp_path, client)
+            template = jinja2.Template((_ROOT / "templates/addons/60-cloud.yaml.j2").read_text())
+            for item in yaml.safe_load_all(template.render(cloud_provider="metal", uses_node_addresses=True)):
+                resource = manifests.RESOURCES[item["apiVersion"], item["kind"]]
+                await client.create(resource, item, item["metadata"].get("namespace", ""))
+            yield Cluster(server.kubeconfig("system:cloud-controller-manager"), tmp_path, client)
     finally:
         server.stop()
 
@@ -252,12 +266,23 @@ async def test_node_addresses_follow_ready_nodes_and_are_released(cluster: Clust
         await cluster.create("dns", ports=[{"port": 53, "protocol": "UDP"}], loadBalancerIP="192.0.2.53")
         await wait_for_grant(cluster, "dns", "192.0.2.1:53/UDP", "192.0.2.2:53/UDP")
         await eventually(lambda: cluster.has_event("dns", "ignored: loadBalancerIP"), "a warning")
+        await cluster.create("local", ports=[{"port": 81}], externalTrafficPolicy="Local")
+        await wait_for_grant(cluster, "local", "192.0.2.1:81/TCP", "192.0.2.2:81/TCP")
+        endpoints = {
+            "metadata": {"name": "local", "labels": {"kubernetes.io/service-name": "local"}},
+            "addressType": "IPv4",
+            "endpoints": [{"addresses": ["10.244.0.5"], "nodeName": "n1"}],
+        }
+        await cluster.client.create(ENDPOINT_SLICES, endpoints, "default")
+        await wait_for_grant(cluster, "local", "192.0.2.1:81/TCP")
+        await cluster.client.delete(SERVICES, "local", "default")
         await set_node(cluster, "n1", "192.0.2.1", ready="False")
         await wait_for_grant(cluster, "dns", "192.0.2.2:53/UDP")
         await cluster.create("deleted")
         await wait_for_grant(cluster, "deleted", "192.0.2.2:80/TCP")
         await cluster.client.delete(SERVICES, "deleted", "default")
         await eventually(lambda: cluster.is_deleted("deleted"), "the deletion")
+        await eventually(lambda: cluster.is_deleted("local"), "the deletion")
     assert await metal_services.release(cluster.client, dry_run=False) == ["Service default/dns"]
     await wait_for_grant(cluster, "dns")
 

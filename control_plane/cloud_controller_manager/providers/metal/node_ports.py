@@ -5,7 +5,7 @@ A Service keeps the ports in its status. Free ports go to the oldest Service tha
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -98,15 +98,17 @@ def gateway_ports(
         yield from (Port(number, "TCP") for number in numbers.difference(STANDARD_PORTS))
 
 
-def node_addresses(nodes: Sequence[Object], service: Object) -> list[str]:
+def node_addresses(nodes: Sequence[Object], service: Object, local_nodes: Container[str]) -> list[str]:
     """Returns the addresses of the ready nodes in the Service's IP families.
 
-    If no node is ready, all are listed, so that the Service keeps its ports.
+    ``local_nodes`` are those with endpoints, if traffic stays local. A condition that no node meets is
+    dropped, so that the Service keeps its ports.
     """
     ready_nodes = [node for node in nodes if meta.is_condition_true(node, "Ready")]
+    serving_nodes = [node for node in ready_nodes if meta.name_of(node) in local_nodes]
     addresses = (
         validation_names.parse_ip(str(item["address"]))
-        for node in sorted(ready_nodes or nodes, key=meta.name_of)[:_MAX_NODES]
+        for node in sorted(serving_nodes or ready_nodes or nodes, key=meta.name_of)[:_MAX_NODES]
         for item in (node.get("status") or {}).get("addresses") or ()
         if item["type"] in ("InternalIP", "ExternalIP")
     )
