@@ -6,7 +6,7 @@ all:
       hosts:
         "NODE_NAME":
           ansible_connection: local
-          ansible_host: "NODE_ADDRESS"  # must not change while the cluster exists
+          ansible_host: "NODE_ADDRESS"  # if it changes, correct it here and run `kubeforge up`
           kubeforge_node_labels: {gateway: enabled}
           kubeforge_node_taints: []     # keep running pods here, with their local volumes, once there are workers
     # Other machines are reached over SSH. For more control-plane machines, see docs/operate.md.

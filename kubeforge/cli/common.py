@@ -193,9 +193,11 @@ def working(
 
     Raises: errors.StateError naming the current lock holder.
     """
+    from kubeforge.operations.membership import recognition
     from kubeforge.state.remote import session, stage
 
     with state.lock(), interrupt_on_signals(), session.Session(state, what, now()) as active_session:
+        recognition.release_host_keys(inventory, state)
         active_session.acquire_locks(stage.control_plane_machines(inventory, state))
         if fetch:
             active_session.fetched_newer_state = stage.update_local_state(

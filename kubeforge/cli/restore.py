@@ -14,9 +14,10 @@ from control_plane.client.responses import ObjectList
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import api_session, errors
 from kubeforge.cli import backup, common, output
-from kubeforge.inventory import model
+from kubeforge.inventory import members, model
 from kubeforge.operations.backup import lost_datastore, restore_preparation
 from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.membership import lost_volumes, removal_plan
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.migration import schedule
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -53,7 +54,9 @@ def _list_nodes(state: states.ClusterState) -> ObjectList:
 
 
 def _needs_installation(inventory: model.Inventory, state: states.ClusterState) -> bool:
-    """Return whether the datastore is gone together with a machine, which `up` has to set up first."""
+    """Return whether `up` has to set up machines first: they have moved, or are new and have no datastore."""
+    if state.uninitialized_marker.exists() or removal_plan.find_moves(inventory, members.read(state)):
+        return True
     holders = tuple(datastore.datastore_machines(provisioning.with_connections(inventory, state)))
     subset = msgspec.structs.replace(inventory, machines=holders)
     facts_by_name, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
@@ -105,14 +108,17 @@ def restore(
             unfinished, wanted = migration_record.read(state), cluster_inventory
             cluster_inventory = schedule.current_inventory(unfinished, wanted)
             view = common.create_reporter()
+            new_names: list[str] = []
             try:
                 if _needs_installation(cluster_inventory, state):
                     context = pipeline.Context(
                         state=state, reporter=view, now=common.now(), held=active_session, start_empty=True
                     )
-                    cluster_inventory = pipeline.run(
+                    outcome = pipeline.run(
                         context, cluster_inventory, pipeline.stages_up_to("builtin_objects")
-                    ).inventory
+                    )
+                    cluster_inventory = outcome.inventory
+                    new_names = [name for name, found in outcome.facts.items() if not found.identity]
                 view.stage_started("restore")
                 adaptation = restore_preparation.plan_adaptation(
                     saved_backup,
@@ -132,6 +138,8 @@ def restore(
                 )
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(cluster_inventory, state, view.step)
+                for warning in lost_volumes.lost_volume_warnings(cluster_inventory, state, new_names):
+                    view.note(f"warning: {warning}")
                 view.stage_started("verify")
                 verify.run(cluster_inventory, state, view.step)
             finally:

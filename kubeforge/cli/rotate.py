@@ -78,6 +78,11 @@ def rotate(
                 for member in to_remove
             ]
             raise errors.ConfigError(problems, hint="remove those machines first, with: kubeforge up")
+        if moves := removal_plan.find_moves(cluster_inventory, members.read(state)):
+            problems = [
+                f"{item.name} {removal_plan.describe_move(item, cluster_inventory)}" for item in moves
+            ]
+            raise errors.ConfigError(problems, hint="apply the new addresses first, with: kubeforge up")
         rotations = _build_rotations(what, cluster_inventory, state, supplied_ca)
         key_rotation = next((rotation for rotation in rotations if isinstance(rotation, _KeyRotation)), None)
         if key_rotation:

@@ -22,6 +22,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     """A machine as of the last `up`. `own` marks a user's machine in a cloud cluster.
 
     `local` marks the machine that was the admin host. `second` is its address in the second IP family.
+    `is_moving` means that `address` is new, and some services may still have the previous one.
     """
 
     name: str
@@ -36,6 +37,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     local: bool = False
     host_key_alias: str = ""
     second: str = ""
+    is_moving: bool = False
 
 
 def from_machine(inventory: model.Inventory, machine: model.Machine) -> Member:
@@ -105,10 +107,31 @@ def _write_members(state: states.ClusterState, by_name: dict[str, Member]) -> No
 
 def record_members(state: states.ClusterState, inventory: model.Inventory) -> None:
     """Record the inventory's machines, keeping those that have not been removed yet."""
-    _write_members(
-        state,
-        read(state) | {machine.name: from_machine(inventory, machine) for machine in inventory.machines},
-    )
+    recorded = read(state)
+    for machine in inventory.machines:
+        is_moving = machine.name in recorded and recorded[machine.name].is_moving
+        recorded[machine.name] = msgspec.structs.replace(
+            from_machine(inventory, machine), is_moving=is_moving
+        )
+    _write_members(state, recorded)
+
+
+def record_moves(state: states.ClusterState, inventory: model.Inventory, names: Collection[str]) -> None:
+    """Record the new addresses of the members `names`. Their roles change later."""
+    recorded = read(state)
+    for machine in inventory.machines:
+        if machine.name in names:
+            old = recorded[machine.name]
+            recorded[machine.name] = msgspec.structs.replace(
+                from_machine(inventory, machine), groups=old.groups, roles=old.roles, is_moving=True
+            )
+    _write_members(state, recorded)
+
+
+def finish_moves(state: states.ClusterState, names: Collection[str]) -> None:
+    recorded = read(state)
+    finished = {name: msgspec.structs.replace(recorded[name], is_moving=False) for name in names}
+    _write_members(state, recorded | finished)
 
 
 def forget_second_addresses(state: states.ClusterState, names: Collection[str]) -> None:

@@ -10,7 +10,7 @@ import base64
 import contextlib
 import hmac
 import threading
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from pathlib import Path
 
 import paramiko
@@ -19,6 +19,8 @@ from paramiko import hostkeys
 from kubeforge.state import local as states
 
 _save_lock = threading.Lock()
+_SET_ASIDE = "#moved"
+"""Starts a comment with a machine's name, a host that it has left, and any key that was pinned there."""
 
 
 class _TrustOnFirstUse(paramiko.MissingHostKeyPolicy):
@@ -67,6 +69,39 @@ def remove_hosts(file: Path, hosts: Set[str]) -> None:
                 line for line in file.read_text().splitlines() if not _line_matches_hosts(line, hosts)
             ]
             states.write_atomic(file, "".join(f"{line}\n" for line in remaining_lines))
+
+
+def set_aside(file: Path, left: Mapping[str, Set[str]], present: Mapping[str, Set[str]]) -> None:
+    """Unpin the hosts that each machine has `left`, once. `previous_keys` still finds their keys.
+
+    A key is pinned again if its host is among the machine's `present` ones, and is otherwise dropped when the
+    machine is no longer leaving.
+    """
+    with _save_lock:
+        original = file.read_text().splitlines() if file.exists() else []
+        entries = [words for line in original if (words := line.split())[:1] == [_SET_ASIDE] and words[2:]]
+        lines = [line for line in original if not line.startswith(_SET_ASIDE)]
+        kept = [words for words in entries if words[2] in left.get(words[1], ())]
+        returned = [words for words in entries if words not in kept and words[2] in present.get(words[1], ())]
+        done = {(words[1], words[2]) for words in kept}
+        for name, host in sorted({(key, item) for key in left for item in left[key]} - done):
+            keys = [line.split()[1:3] for line in lines if _line_matches_hosts(line, {host})]
+            kept += [[_SET_ASIDE, name, host, *key] for key in keys or [[]]]
+            lines = [line for line in lines if not _line_matches_hosts(line, {host})]
+        lines = [line for line in lines if not _line_matches_hosts(line, {words[2] for words in returned})]
+        lines += [" ".join(words[2:]) for words in returned if words[3:]]
+        if kept != entries:
+            states.write_atomic(file, "".join(f"{line}\n" for line in (*lines, *map(" ".join, kept))))
+
+
+def previous_keys(file: Path, name: str, hosts: Set[str]) -> list[str]:
+    """Return the keys, as type and value, that were pinned for the machine `name` at `hosts`."""
+    lines = file.read_text().splitlines() if file.exists() else []
+    entries = [words for line in lines if (words := line.split())[:2] == [_SET_ASIDE, name]]
+    pinned_hosts = hosts - {host for words in entries for host in words[2:3]}
+    keys = [words[3:5] for words in entries]
+    keys += [line.split()[1:3] for line in lines if _line_matches_hosts(line, pinned_hosts)]
+    return [" ".join(key) for key in keys if key]
 
 
 def _line_matches_hosts(line: str, hosts: Set[str]) -> bool:

@@ -51,6 +51,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     `leaving` names cloud machines that are no longer in the inventory. `departing` members are removed before
     any other machine changes, and `departing_last` once new nodes can take their pods.
+    `moving` names the members that get a new address in place.
     `addons` has the changes to built-in objects, and `extensions` the result of the user's add-ons.
     `follow_ups` is what the administrator has to do after a migration.
     """
@@ -59,6 +60,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     leaving: tuple[str, ...] = ()
     departing: tuple[members.Member, ...] = ()
     departing_last: tuple[members.Member, ...] = ()
+    moving: tuple[str, ...] = ()
     facts: dict[str, facts.Facts] = {}
     upgrade: upgrade.Upgrade | None = None
     software: software.Changes = software.Changes()

@@ -50,7 +50,7 @@ def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
 
 
 def remove_members(context: Context, outcome: Outcome) -> Outcome:
-    """Remove machines that were dropped from the inventory, or whose roles or address changed."""
+    """Remove machines that were dropped from the inventory, lost a role or were replaced."""
     # The control plane, for example, loses its taint with the last worker.
     builtin_objects.open_nodes(
         outcome.inventory, context.state, [member.name for member in outcome.departing]

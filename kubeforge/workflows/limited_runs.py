@@ -33,6 +33,7 @@ def check(
     new: Collection[str],
     leaving: Collection[str],
     upgrades_etcd: bool,
+    moving: Collection[str] = (),
 ) -> None:
     """Raises: errors.UsageError if the run would have to change machines outside the limit."""
     if scope.limit is None:
@@ -42,6 +43,8 @@ def check(
     def limit_conflicts() -> Iterator[str]:
         if leaving:
             yield f"removing {_format_names(leaving)} changes the other machines too"
+        if moving:
+            yield f"the new address of {_format_names(moving)} changes the other machines too"
         if joining_names := [
             name for name in _api_critical_machines(inventory) if name in new and excluded_names
         ]:

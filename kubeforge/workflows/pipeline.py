@@ -16,7 +16,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import feature_removal
-from kubeforge.workflows import installation, preparation
+from kubeforge.workflows import address_changes, installation, preparation
 from kubeforge.workflows.context import Context as Context
 from kubeforge.workflows.context import Outcome as Outcome
 from kubeforge.workflows.context import update_outcome
@@ -70,6 +70,15 @@ def _removal_stage(name: str, stops: str) -> Stage:
     )
 
 
+def _moves_stage(name: str, run: Callable[[Context, Outcome], Outcome]) -> Stage:
+    return Stage(
+        name,
+        run,
+        lambda outcome: _pluralize(len(outcome.moving), "machine"),
+        needed=lambda outcome: bool(outcome.moving),
+    )
+
+
 STAGES = (
     Stage(
         "prepare",
@@ -106,6 +115,7 @@ STAGES = (
         preparation.ensure_pki,
         lambda outcome: f"{_pluralize(len(outcome.pki.changes), 'file')} changed" if outcome.pki else "",
     ),
+    _moves_stage("move_machines", address_changes.move_machines),
     Stage(
         "bundle",
         preparation.build_bundles,
@@ -143,6 +153,7 @@ STAGES = (
             not (outcome.upgrade and outcome.upgrade.covers_all_machines(outcome.inventory))
         ),
     ),
+    _moves_stage("finish_moves", address_changes.finish_moves),
     Stage(
         "images",
         installation.load_images,

@@ -6,13 +6,13 @@ from kubeforge import errors
 from kubeforge.inventory import example_addresses, members
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
-from kubeforge.operations.membership import credentials, lost_volumes, removal_plan
+from kubeforge.operations.membership import credentials, lost_volumes, recognition, removal_plan
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import feature_removal, software, upgrade
 from kubeforge.stages import admin_host
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import webhook_cleanup as webhooks
-from kubeforge.stages.builtin_objects import drain
+from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.stages.bundle import python_dependencies, release, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, firewall
@@ -24,7 +24,7 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import renewals
-from kubeforge.workflows import limited_runs, workload_guard
+from kubeforge.workflows import limited_runs, new_machines, workload_guard
 from kubeforge.workflows.context import Context, Outcome, update_outcome
 
 
@@ -118,26 +118,23 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
             "warning: the API servers cannot verify the kubelet certificates of "
             f"{', '.join(blocking_machines)} yet, so verification stays off; run kubeforge up once more"
         )
-    if problems := removal_plan.removal_problems(outcome.inventory, current_members):
+    recognized = recognition.recognize(outcome.inventory, context.state, facts_by_name)
+    replaced = recognized.replaced - recognized.lost
+    current_members = {name: item for name, item in current_members.items() if name not in recognized.lost}
+    if problems := removal_plan.removal_problems(outcome.inventory, current_members, replaced):
         raise errors.ConfigError(problems, hint="nothing was changed")
-    new_machines = {
+    new_names = {
         name
         for name, machine_facts in facts_by_name.items()
         if not ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
-    if reason := lost_datastore.detect_loss_from_facts(outcome.inventory, context.state, facts_by_name):
-        if not context.start_empty:
-            raise lost_datastore.lost_datastore_error(outcome.inventory, reason)
-        context.reporter.note(f"warning: starting with an empty datastore, because {reason}")
-        installed_names = sorted(facts_by_name.keys() - new_machines)
-        lost_datastore.allow_empty_datastore(
-            outcome.inventory, context.state, installed_names, context.reporter.step
-        )
-    for warning in lost_volumes.lost_volume_warnings(outcome.inventory, context.state, new_machines):
+    new_machines.accept_losses(context, outcome.inventory, facts_by_name, recognized, new_names)
+    for warning in lost_volumes.lost_volume_warnings(outcome.inventory, context.state, new_names):
         context.reporter.note(f"warning: {warning}")
     early_removals, late_removals = removal_plan.split_before_and_after_converge(
-        outcome.inventory, current_members
+        outcome.inventory, current_members, replaced
     )
+    moves = removal_plan.find_moves(outcome.inventory, current_members, replaced)
     inventory = checks.with_second_addresses(outcome.inventory, facts_by_name, current_members)
     inventory = feature_removal.with_leaving_features(inventory, facts_by_name)
     outcome = update_outcome(
@@ -146,6 +143,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         facts=facts_by_name,
         departing=early_removals,
         departing_last=late_removals,
+        moving=tuple(member.name for member in moves),
     )
     _warn_about_firewalls(context, outcome, fingerprint)
     pending_changes = software.prepare_software_changes(
@@ -160,14 +158,20 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     limited_runs.check(
         inventory,
         context.scope,
-        new=new_machines,
+        new=new_names,
+        moving=outcome.moving,
         leaving=leaving_names,
         upgrades_etcd=bool(pending_changes.etcd_steps),
     )
     preflight.cache_facts(context.state, facts_by_name)
-    if pending_changes.switch.risks and not context.risks_confirmed:
+    if (replaced or pending_changes.switch.risks) and not context.risks_confirmed:
+        risks = [
+            f"{name} {removal_plan.describe_removal(current_members[name], inventory)}"
+            for name in sorted(replaced)
+        ]
+        risks += volume_losses.data_loss_warnings(context.state, replaced) if replaced else ()
         raise errors.UnconfirmedChange(
-            pending_changes.switch.risks, hint="confirm these risks with: kubeforge up --yes"
+            [*risks, *pending_changes.switch.risks], hint="confirm these risks with: kubeforge up --yes"
         )
     outcome = update_outcome(outcome, software=pending_changes)
     workload_guard.check_changes(context, outcome)
@@ -193,6 +197,7 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
         states.write_atomic(context.state.uninitialized_marker, "")
     renewals.import_renewed_certificates(outcome.inventory, context.state, context.now)
     inventory_in_scope = limited_runs.machines_within_limit(outcome.inventory, context.scope)
+    new_machines.revoke_predecessors(context, inventory_in_scope, outcome.facts, has_api=not outcome.moving)
     credentials.readmit(context.state, [machine.name for machine in inventory_in_scope.machines])
     credentials.delete_revoked_kubelet_certificates(inventory_in_scope, context.state, outcome.facts)
     joining_names = kubelet_certificates.nodes_needing_bootstrap(

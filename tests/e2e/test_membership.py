@@ -251,7 +251,7 @@ def test_control_plane_grows_to_five_with_workers_and_shrinks_to_three(
     cluster.kubectl("get", "configmap", "kept")
 
 
-def test_machines_rejoin_with_new_address_or_os_release(cluster: Cluster, machines: Machines) -> None:
+def test_machines_get_a_new_address_or_os_release(cluster: Cluster, machines: Machines) -> None:
     cluster.kubeforge("remove", "cp3", "--yes", seconds=300)
     machines.reinstall("cp3", "10.92.0.33", "trixie")
     # The line that says it ends with the old address.
@@ -261,7 +261,7 @@ def test_machines_rejoin_with_new_address_or_os_release(cluster: Cluster, machin
     machines.addresses["w1"] = "10.92.0.41"
     _write_inventory(cluster, machines.inventory(*_CONTROL_PLANE, "w1"))
     output = cluster.kubeforge("plan", seconds=300, expect=2).stdout
-    assert "w1 leaves and rejoins: its address changed from 10.92.0.21 to 10.92.0.41" in output
+    assert "w1 moves from 10.92.0.21 to 10.92.0.41, and keeps its data" in output
     cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS)
     nodes = {node["metadata"]["name"]: node["status"] for node in cluster.get("nodes")["items"]}
     assert list(nodes) == [*_CONTROL_PLANE, "w1"]

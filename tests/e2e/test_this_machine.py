@@ -107,6 +107,11 @@ def test_root_installs_this_machine_and_down_restores_it(server: Server) -> None
     assert " Ready " in server.kubeforge("root", "status")
     assert "node1 | " in server.kubeforge("root", "logs", "-u", "kubelet")
     assert server.kubeforge("root", "ssh", "node1", "id", "-u") == "0\n"
+    for old, new in ((_ADDRESSES["node1"], "10.95.0.51"), ("10.95.0.51", _ADDRESSES["node1"])):
+        server.shell(f"ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0")
+        server.shell(f"ip route replace default via 10.95.0.1; sed -i s/{old}/{new}/ /srv/root/inventory.yml")
+        output = server.kubeforge("root", "up")
+        assert f"node1 moves from {old} to {new}" in output and f"is up at https://{new}:6443" in output
     server.kubeforge("root", "down", "--yes")
     assert set(server.shell(_FOOTPRINT).splitlines()) ^ set(before.splitlines()) == set()
     assert server.shell("cat /srv/root/notes; test -s /srv/root/inventory.yml") == "mine\n"

@@ -87,6 +87,16 @@ def revoke(
     return []
 
 
+def revoke_without_api(state: states.ClusterState, names: Collection[str], now: int) -> None:
+    """Revoke what the nodes `names` were issued until `now`, while no API server may be running.
+
+    The API servers get the record with the built-in objects. Machines can use the names at once.
+    """
+    recorded = revocations.read(state)
+    times = {name: max((now, _time_after(recorded.get(name)), *_issue_times(state, name))) for name in names}
+    revocations.add(state, {name: Revocation(time, False) for name, time in times.items()})
+
+
 def readmit(state: states.ClusterState, names: Collection[str]) -> None:
     """Accept credentials that are issued from now on for those of `names` that were removed.
 

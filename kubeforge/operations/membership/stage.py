@@ -199,7 +199,11 @@ def _reset_machines(
             continue
         # The address of an unrecorded Node comes from its kubelet, and may be another machine's.
         is_known = member.name in recorded or inventory.find_machine(member.name)
-        if not is_known and kubelet_certificates.node_name(machine_facts) != member.name:
+        node = kubelet_certificates.node_name(machine_facts)
+        other = next((item.name for item in inventory.machines if item.address == machine.address), "")
+        if is_known and (owners := {node, other} & recorded.keys() - {member.name}):
+            warnings.append(f"{member.name} was not reset, because {min(owners)} has its address now")
+        elif not is_known and node != member.name:
             warnings.append(
                 f"{member.name} was not reset, because the machine at {machine.ssh_host} has no kubelet "
                 "certificate for that Node"

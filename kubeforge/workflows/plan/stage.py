@@ -23,6 +23,7 @@ from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.effects import changes as disruptions
 from kubeforge.operations.effects.model import Disruption
 from kubeforge.operations.images import stage as images
+from kubeforge.operations.membership import recognition
 from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import kubernetes_version, software, upgrade
@@ -77,6 +78,7 @@ def run(
     skipped_machines: list[str] = []
     with temporary_copy(state) as state_copy:
         state_copy.adoption_file.unlink(missing_ok=True)
+        recognition.release_host_keys(inventory, state_copy)
         identity.ensure_cluster_identity(state_copy, inventory.settings.name, now)
         if clouds.is_cloud_provider(inventory.settings):
             # A stack in a remote backend needs the real state's persistent passphrase.
@@ -276,8 +278,11 @@ def _plan_machine_changes(
         lambda found: migration_kinds.require_no_changes(inventory, found, state),
         members.read(state),
     )
-    if reason := lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
+    recognized = recognition.recognize(inventory, state_copy, facts_by_name)
+    if reason := recognized.loss or lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         raise lost_datastore.lost_datastore_error(inventory, reason)
+    moving_names = _plan_addresses(inventory, state, recognized.replaced, cluster)
+    disruptions.add_removals(disruption, recognized.replaced)
     inventory = checks.with_second_addresses(inventory, facts_by_name, members.read(state))
     kubelet_certificates.enable_verification(inventory, facts_by_name, state_copy, now)
     for name, machine_facts in facts_by_name.items():
@@ -296,7 +301,12 @@ def _plan_machine_changes(
         member.name for member in changes.find_removals(inventory, members.read(state)).all_members
     ]
     limited_runs.check(
-        inventory, scope, new=new_names, leaving=leaving_names, upgrades_etcd=bool(pending_changes.etcd_steps)
+        inventory,
+        scope,
+        new=new_names,
+        moving=moving_names,
+        leaving=[*leaving_names, *recognized.replaced],
+        upgrades_etcd=bool(pending_changes.etcd_steps),
     )
     for name, text in pending_changes.switch.changes:
         items_by_machine[name].append(model.Item(kind="service", text=text))
@@ -353,6 +363,33 @@ def _plan_machine_changes(
         {name: [item.diff or item.text for item in items] for name, items in items_by_machine.items()},
     )
     return pending_upgrade, inventory, skipped_machines
+
+
+def _plan_addresses(
+    inventory: inventories.Inventory,
+    state: states.ClusterState,
+    replaced: frozenset[str],
+    cluster: list[model.Item],
+) -> list[str]:
+    """Add the members that move or are `replaced` to the plan, and return those that move.
+
+    Raises: errors.ConfigError if that cannot be done in one run.
+    """
+    recorded = members.read(state)
+    if problems := changes.removal_problems(inventory, recorded, replaced):
+        raise errors.ConfigError(problems)
+    moves = changes.find_moves(inventory, recorded, replaced)
+    lines = [f"{name} {changes.describe_removal(recorded[name], inventory)}" for name in sorted(replaced)]
+    lines += [f"{member.name} {changes.describe_move(member, inventory)}" for member in moves]
+    cluster += [model.Item(kind="machine", text=line) for line in lines]
+    if moving_count := sum("etcd" in member.roles for member in moves):
+        text = "update etcd's peer URLs"
+        if 2 * moving_count >= len(inventory.etcd) > 1:
+            text += (
+                "; if no quorum forms, the member with the newest data starts alone, and the others rejoin it"
+            )
+        cluster.append(model.Item(kind="other", text=text))
+    return [member.name for member in moves]
 
 
 def _firewall_risks(

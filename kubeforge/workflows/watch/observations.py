@@ -101,11 +101,15 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
 
 
 def membership_differences(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
-    """Describe the machines that must join, leave or rejoin the cluster."""
+    """Describe the machines that must join, leave, rejoin or move the cluster."""
     current_members = members.read(state)
     lines = [
         f"{machine.name} {removal_plan.describe_removal(machine, inventory)}"
         for machine in removal_plan.find_removals(inventory, current_members).all_members
+    ]
+    lines += [
+        f"{member.name} {removal_plan.describe_move(member, inventory)}"
+        for member in removal_plan.find_moves(inventory, current_members)
     ]
     lines += [
         f"{machine.name} is new" for machine in inventory.machines if machine.name not in current_members

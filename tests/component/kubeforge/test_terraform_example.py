@@ -57,7 +57,7 @@ def test_outputs_are_an_inventory_that_follows_removed_and_moved_machines(apply)
 
     second = apply('-replace=terraform_data.machine["w1"]', workers={"w1": "192.0.2.31"})
     assert removal_plan.removal_problems(second, recorded(first)) == []
-    removals = removal_plan.find_removals(second, recorded(first))
+    removals = removal_plan.find_removals(second, recorded(first), replaced={"w1"})
     assert [member.name for member in (*removals.gone, *removals.changed)] == ["w2", "w1"]
     leaving = members.to_machine(removals.gone[0], second)
     assert connection.ssh_arguments(leaving) == connection.ssh_arguments(first.find_machine("w2"))

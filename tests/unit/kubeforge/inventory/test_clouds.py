@@ -299,9 +299,7 @@ def test_hybrid_inventory_combines_existing_workers_with_cloud_machines(tmp_path
     # It leaves as any machine of one's own, and is never deleted; workers of pools are the provider's.
     members.record_members(state, inventory)
     moved = load.load(write(tmp_path, HYBRID, OWN.replace("192.0.2.1", "192.0.2.2")))
-    assert [machine.name for machine in removal_plan.find_removals(moved, members.read(state)).changed] == [
-        "w1"
-    ]
+    assert [machine.name for machine in removal_plan.find_moves(moved, members.read(state))] == ["w1"]
     without_worker = load.load(write(tmp_path, HYBRID.replace("count: 2", "count: 1")))
     assert [
         machine.name

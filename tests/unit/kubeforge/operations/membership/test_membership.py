@@ -72,11 +72,13 @@ def test_in_cloud_only_control_plane_members_are_removed_first(tmp_path: Path) -
     assert names(removal_plan.find_removals(now, old).all_members) == ["c2", "c3"]
 
 
-def test_address_change_rejoins_worker_but_not_sole_control_plane_node(tmp_path: Path) -> None:
+def test_machine_with_a_new_address_rejoins_only_if_it_is_a_new_machine(tmp_path: Path) -> None:
     old = members_of(inventory(tmp_path, "c1", "w1"))
     moved = inventory(tmp_path, "c1", "w1", addresses={"c1": 7, "w1": 8})
-    assert names(removal_plan.find_removals(moved, old).changed) == ["w1"]
-    assert "its address changed from" in removal_plan.describe_removal(old["w1"], moved)
+    assert not removal_plan.find_removals(moved, old)
+    assert names(removal_plan.find_removals(moved, old, {"w1"}).changed) == ["w1"]
+    assert names(removal_plan.find_moves(moved, old, {"w1"})) == ["c1"]
+    assert "the machine at 10.0.0.8 is a new one" in removal_plan.describe_removal(old["w1"], moved)
 
 
 @pytest.mark.parametrize(

@@ -57,8 +57,8 @@ def state_with(directory, inventory):
     [
         ("c1 c2 c3 w1", []),
         ("c1 c2 c3", ["w1 leaves the cluster: it is no longer in the inventory"]),
-        ("c1 c2 c3 w1@9", ["w1 leaves and rejoins: its address changed from 192.0.2.21 to 192.0.2.9"]),
-        ("c1 c2@9 c3 w1", ["c2 leaves and rejoins: its address changed from 192.0.2.12 to 192.0.2.9"]),
+        ("c1 c2 c3 w1@9", ["w1 moves from 192.0.2.21 to 192.0.2.9, and keeps its data"]),
+        ("c1 c2@9 c3 w1", ["c2 moves from 192.0.2.12 to 192.0.2.9, and keeps its data"]),
         (
             "c1 c2:w c3 c4 w1",
             [
@@ -89,8 +89,8 @@ def test_in_a_cloud_only_the_users_machines_and_the_control_plane_are_removed(in
     assert [(member.name, removal_plan.describe_removal(member, desired)) for member in removed] == [
         ("c2", "leaves the cluster: the settings no longer include it"),
         ("w2", "leaves the cluster: it is no longer in the inventory"),
-        ("w4", "leaves and rejoins: its address changed from 192.0.2.24 to 192.0.2.9"),
     ]
+    assert [member.name for member in removal_plan.find_moves(desired, current)] == ["w4"]
     assert not list(removal_plan.membership_differences(desired, current, ["x"]))
 
 
@@ -105,7 +105,10 @@ def test_in_a_cloud_only_the_users_machines_and_the_control_plane_are_removed(in
         ("c1 w1", "c1@9 c2 c3", ["c1: the only machine"]),
         ("c1 c2 c3", "c1 c2 c3@9", []),
         ("c1 c2 c3", "c1 c2 c3:w c4", []),
-        ("c1 c2 c3", "c1 c2@8 c3@9", ["c2, c3: only one"]),
+        ("c1 c2 c3", "c1@7 c2@8 c3@9", []),
+        ("c1 c2 c3", "c1@7 c2@8 c4", []),
+        ("c1 c2 c3", "c1@7 c2 c3:w c4", ["c3: its role cannot"]),
+        ("c1 c2 c3 w1", "c1 c2 c3:w c4 w1@9", []),
         (
             "c1 c2 c3",
             "c1 c2 c3 e1",
@@ -122,6 +125,27 @@ def test_only_unsafe_removals_are_rejected(inventory, before, after, problems):
     assert len(lines) == len(problems) and all(map(str.startswith, lines, problems)), lines
 
 
+@pytest.mark.parametrize(
+    ("after", "first", "last"),
+    [
+        pytest.param("c1 c2 c4 w1@9", ["c3"], ["w2"], id="pods-need-the-moved-worker"),
+        pytest.param("c1@9 c2 c4 w1", [], ["c3", "w2"], id="a-drain-needs-the-api"),
+    ],
+)
+@pytest.mark.parametrize("was_interrupted", [False, True])
+def test_removals_wait_for_the_machines_that_move(tmp_path, inventory, after, first, last, was_interrupted):
+    state, desired = state_with(tmp_path, inventory("c1 c2 c3 w1 w2")), inventory(after)
+    moving = [member.name for member in removal_plan.find_moves(desired, members.read(state))]
+    if was_interrupted:
+        members.record_moves(state, desired, moving)
+        members.record_members(state, desired)
+    phases = removal_plan.split_before_and_after_converge(desired, members.read(state))
+    assert [[member.name for member in phase] for phase in phases] == [first, last]
+    members.record_moves(state, desired, moving)
+    members.finish_moves(state, moving)
+    assert not removal_plan.find_moves(desired, members.read(state))
+
+
 def test_quorum_problem_names_the_unavailable_member():
     etcd = [quorum_check.EtcdMember(id=name, name=name, healthy=name != "c") for name in "abc"]
     assert quorum_check.quorum_problem(etcd, "a").endswith("no quorum, because c is unavailable")
@@ -134,7 +158,12 @@ def test_quorum_problem_names_the_unavailable_member():
         ("c1 w1", False, ""),
         ("c1", False, "w1, w2, w3: most machines were removed from the inventory;"),
         ("c1 w4 w5 w6", False, "w1, w2, w3: most machines were removed from the inventory;"),
-        ("c1 w1@9", False, "w1, w2, w3: most machines were removed from the inventory or have to rejoin;"),
+        ("c1 w1@7 w2@8 w3@9", False, ""),
+        (
+            "c1 w1:c w2:c",
+            False,
+            "w1, w2, w3: most machines were removed from the inventory or have to rejoin;",
+        ),
         ("c1 w4 w5 w6", True, ""),
         ("c1", True, "w1, w2, w3: most machines were removed from the inventory;"),
     ],

@@ -339,9 +339,9 @@ def test_new_address_of_the_only_control_plane_machine_is_applied(world: World) 
     assert world.count_runs(watch) == 1
 
 
-def test_watch_does_not_make_most_machines_rejoin(world: World) -> None:
+def test_watch_follows_most_machines_to_new_addresses(world: World) -> None:
     watch = world.watch()
-    for first, runs in ((20, 1), (120, 0)):
+    for first, runs in ((20, 1), (120, 1)):
         workers = host_group_yaml("workers", *(f"192.0.2.{first + number}" for number in range(4)))
         write(world.path.parent, "", f"{HOSTS.splitlines()[0]}\n{workers}")
         assert world.count_runs(watch) == runs

@@ -75,6 +75,7 @@ FIELDS: dict[str, dict[str, Any]] = {
     },
     "drift": {"drift": str},
     "etcd_member": _DIFF | {"joined": bool},
+    "etcd_peers": {"has_quorum": bool, "data": _LINE, "commit": int, "voters": [_LINE]},
     "etcd_recover": {"kept": _LINE},
     "etcd_version": {},
     "facts": {"ansible_facts": {"kubeforge_machine": _MACHINE}},

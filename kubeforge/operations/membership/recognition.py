@@ -1,0 +1,148 @@
+"""Decides whether the machine at a member's new address is that member, a copy of it or a replacement."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from kubeforge import errors, fan_out
+from kubeforge.inventory import connection, members, model
+from kubeforge.operations.backup import lost_datastore
+from kubeforge.operations.membership import machine_identity, removal_plan
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import host_keys
+from kubeforge.stages.preflight import facts, kubelet_certificates, ownership
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+
+class Recognition(msgspec.Struct, frozen=True, kw_only=True):
+    """What has become of the recorded members.
+
+    The `replaced` ones have a new address, at which there is a new machine. `lost` are those that are gone
+    or replaced when no machine with the cluster's data is left. `loss` then says why that data is gone.
+    """
+
+    replaced: frozenset[str] = frozenset()
+    lost: frozenset[str] = frozenset()
+    loss: str = ""
+
+
+def release_host_keys(inventory: model.Inventory, state: states.ClusterState) -> None:
+    """Unpin the addresses that members have left, because other members may have them now."""
+    with contextlib.suppress(errors.StateError):  # `state pull` must be able to repair the record.
+        recorded = members.read(state)
+        present = {
+            machine.name: machine_identity.host_key_names(members.from_machine(inventory, machine))
+            for machine in inventory.machines
+        }
+        moving = {member.name for member in removal_plan.with_new_address(inventory, recorded)}
+        taken = {host for name in moving for host in present[name]}
+        left = {}
+        for name, member in recorded.items():
+            hosts = machine_identity.host_key_names(member)
+            left[name] = hosts - present[name] if name in moving else hosts & taken - present.get(name, set())
+        host_keys.set_aside(state.known_hosts, left, present)
+
+
+def recognize(
+    inventory: model.Inventory, state: states.ClusterState, facts_by_name: Mapping[str, facts.Facts]
+) -> Recognition:
+    """Raises: errors.MachineError if a machine is a copy, or another member than the inventory says."""
+    recorded, fingerprint = members.read(state), identity.cluster_fingerprint(state)
+    installed = {
+        name for name, found in facts_by_name.items() if ownership.belongs_to_cluster(found, fingerprint)
+    }
+    moving = removal_plan.with_new_address(inventory, recorded)
+    problems = fan_out.run(
+        lambda member: _move_problem(inventory, state, member, recorded),
+        [member for member in moving if member.name in installed],
+        limit=connection.parallel_connections(inventory),
+    )
+    problems += _copies(inventory, facts_by_name, recorded, installed - {member.name for member in moving})
+    if problems := list(filter(None, problems)):
+        raise errors.MachineError(problems, hint="nothing was changed")
+    replaced = frozenset(member.name for member in moving if member.name not in installed)
+    holders = removal_plan.datastore_members(recorded)
+    if any(member.name in installed for member in holders) or any(
+        map(lost_datastore.has_datastore_files, facts_by_name.values())
+    ):
+        return Recognition(replaced=replaced)
+    lost = replaced | {member.name for member in removal_plan.find_removals(inventory, recorded).gone}
+    lost_holders = [member for member in holders if member.name in lost]
+    _require_absent(inventory, state, lost_holders)
+    names = ", ".join(member.name for member in holders)
+    loss = f"the machines that held it ({names}) were replaced by new ones" if lost_holders else ""
+    return Recognition(replaced=replaced, lost=lost, loss=loss)
+
+
+def _move_problem(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    member: members.Member,
+    recorded: removal_plan.Members,
+) -> str:
+    name, machine = member.name, inventory.find_machine(member.name)
+    assert machine
+    try:
+        names = machine_identity.read_proof(inventory, machine, state).names & recorded.keys()
+    except ssh.Unreachable as error:
+        return f"{error}; {error.hint}"
+    if others := sorted(names - {name}):
+        return (
+            f"{name}: the machine at {machine.address} is {others[0]} or a copy of it, because it has its "
+            "keys; correct the addresses in the inventory"
+        )
+    # A dedicated load balancer has neither keys nor data, and a first installation may have stopped early.
+    if not names and member.roles and not state.uninitialized_marker.exists():
+        is_removable = [item.name for item in removal_plan.datastore_members(recorded)] != [name]
+        return (
+            f"{name}: the machine at {machine.address} has none of the keys of {name}, which was at "
+            f"{member.address}; correct its address in the inventory"
+            + (f", or to install it as a new machine, first run: kubeforge remove {name}" * is_removable)
+        )
+    if any(other.address == member.address for other in inventory.machines):
+        return ""  # That machine is checked under its own name.
+    original = machine_identity.at_recorded_address(member, inventory, state)
+    if name in original.names and machine.address not in original.addresses:
+        return (
+            f"{name}: the machine at {machine.address} is a copy, because {name} still runs at "
+            f"{member.address}; put that address back into the inventory, or shut the original down if the "
+            "copy is to take its place"
+        )
+    return ""
+
+
+def _copies(
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    recorded: removal_plan.Members,
+    names: set[str],
+) -> Iterator[str]:
+    """Yield an error for each of these machines whose kubelet would act as another member."""
+    for name in sorted(names):
+        owner = kubelet_certificates.node_name(facts_by_name[name])
+        if owner != name and owner in recorded and (machine := inventory.find_machine(name)):
+            yield (
+                f"{name}: the machine at {machine.address} is {owner} or a copy of it, because it has its "
+                f"kubelet's certificate; list it as {owner}, or reinstall its operating system"
+            )
+
+
+def _require_absent(
+    inventory: model.Inventory, state: states.ClusterState, holders: list[members.Member]
+) -> None:
+    """Refuse to give up the cluster's data while a machine that has it still runs."""
+    proofs = fan_out.run(
+        lambda member: machine_identity.at_recorded_address(member, inventory, state), holders
+    )
+    if problems := [
+        f"{member.name}: it still runs at {member.address}, and no machine in the inventory has the "
+        "cluster's data; keep it unchanged in the inventory, or shut it down to restore a backup to "
+        "the new machines"
+        for member, proof in zip(holders, proofs, strict=True)
+        if member.name in proof.names
+    ]:
+        raise errors.ConfigError(problems, hint="nothing was changed")

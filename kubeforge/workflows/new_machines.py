@@ -1,0 +1,73 @@
+"""Lets new machines take the place of members that were lost without being removed. The CAs stay the same."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from kubeforge.inventory import members, model
+from kubeforge.operations.backup import lost_datastore
+from kubeforge.operations.membership import credentials, recognition, removal_plan
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.preflight import facts, ownership, trust
+from kubeforge.state import identity, revocations
+from kubeforge.workflows.context import Context
+
+
+def accept_losses(
+    context: Context,
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    recognized: recognition.Recognition,
+    new_names: Collection[str],
+) -> None:
+    """Start with an empty datastore if the old one is gone, and forget the members that went with it.
+
+    Raises: errors.StateError unless the user has allowed that.
+    """
+    state = context.state
+    loss = "" if state.uninitialized_marker.exists() else recognized.loss
+    if reason := loss or lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
+        if not context.start_empty:
+            raise lost_datastore.lost_datastore_error(inventory, reason)
+        context.reporter.note(f"warning: starting with an empty datastore, because {reason}")
+        if recognized.lost or removal_plan.with_new_address(inventory, members.read(state)):
+            converge.write_ansible_inventory(inventory, state, {})
+        installed_names = sorted(facts_by_name.keys() - set(new_names))
+        lost_datastore.allow_empty_datastore(inventory, state, installed_names, context.reporter.step)
+    if recognized.lost:
+        # There is no API to drain them through, and no etcd for them to leave.
+        credentials.revoke_without_api(state, recognized.lost, _cluster_time(inventory, facts_by_name))
+        members.remove_members(state, recognized.lost)
+        context.reporter.note(
+            f"The previous machines {', '.join(sorted(recognized.lost))} are no longer in the cluster, and "
+            "their node credentials are revoked"
+        )
+
+
+def revoke_predecessors(
+    context: Context, inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], *, has_api: bool
+) -> None:
+    """Revoke the credentials of the recorded nodes in whose place there is a new machine."""
+    state = context.state
+    recorded, fingerprint = members.read(state), identity.cluster_fingerprint(state)
+    removed_names = {name for name, entry in revocations.read(state).items() if entry.is_removed}
+    names = [
+        machine.name
+        for machine in inventory.cluster
+        if machine.name in recorded
+        and machine.name not in removed_names
+        and not ownership.belongs_to_cluster(facts_by_name[machine.name], fingerprint)
+    ]
+    is_empty = state.uninitialized_marker.exists()
+    if is_empty and not context.start_empty:
+        return  # This is the first installation.
+    if is_empty or not has_api:
+        credentials.revoke_without_api(state, names, _cluster_time(inventory, facts_by_name))
+    else:
+        for warning in credentials.revoke(inventory, state, names, force=True):
+            context.reporter.note(f"warning: {warning}")
+
+
+def _cluster_time(inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]) -> int:
+    """Return a time that is before every certificate which the control plane issues from now on."""
+    return min((found.time for found in trust.of_control_plane(inventory, facts_by_name).values()), default=0)
