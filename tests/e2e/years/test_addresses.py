@@ -67,7 +67,7 @@ def node_uids(cluster):
 
 def apply_and_check(network, checksum, uids):
     cluster = network.cluster
-    output = cluster.up()
+    output = aged_cluster.follow_manual(cluster, "Machines have new IP addresses")
     aged_cluster.wait_until_healthy(cluster, checksum)
     assert node_uids(cluster) == uids
     for node in cluster.get("nodes")["items"]:

@@ -44,7 +44,7 @@ def test_new_machines_keep_the_cas_with_and_without_a_backup(aged, tmp_path):
 
     lose_all_machines(cluster)
     cluster.inventory.write_text(original)
-    output = cluster.kubeforge("restore", str(backup), "--yes", seconds=ROLLOUT_SECONDS).stdout
+    output = aged_cluster.follow_manual(cluster, "All machines are lost", FILE=backup)
     assert f"{node} is a new machine, and the data of" in output
     assert "data-0" in run(kubectl_path(), f"--kubeconfig={kubeconfig}", "get", "pods").stdout
     command = [*kubeforge_command(), "ssh", "-i", cluster.inventory, node]
