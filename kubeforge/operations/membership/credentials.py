@@ -33,6 +33,7 @@ from kubeforge.state import local as states
 from kubeforge.state import revocations
 
 _API_SECONDS = 30.0
+_DAY = 86400
 _SELF_REVIEWS = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 
 
@@ -101,9 +102,20 @@ def readmit(state: states.ClusterState, names: Collection[str]) -> None:
     """Accept credentials that are issued from now on for those of `names` that were removed.
 
     If the API is unavailable, the stage that applies the built-in objects passes this on.
+
+    Raises: errors.ConfigError if a name was revoked under a clock in the future.
     """
     recorded = revocations.read(state)
     returning_names = {name for name in names if name in recorded and recorded[name].is_removed}
+    if blocked := [name for name in sorted(returning_names) if recorded[name].time > time.time() + _DAY]:
+        raise errors.ConfigError(
+            [
+                f"{name} was removed under a wrong clock, so credentials with that name are revoked until "
+                + time.strftime("%Y-%m-%d", time.gmtime(recorded[name].time))
+                for name in blocked
+            ],
+            hint="give the machine another name in the inventory",
+        )
     if returning_names:
         _accept_from_now(state, returning_names)
 
