@@ -9,7 +9,8 @@ _START = """systemctl start containerd; mkdir -p /srv/root; cp /usr/bin/busybox 
 run="ctr -n k8s.io run --detach --null-io --rootfs"
 for n in 1 2 3 4; do
   $run --cgroup /kubepods/pod$n/main /srv/root cgroupfs-$n /busybox sleep inf
-  $run --runc-systemd-cgroup --cgroup kubepods-pod$n.slice:cri-containerd:$n /srv/root systemd-$n /busybox sleep inf
+  $run --runc-systemd-cgroup --cgroup kubepods-pod$n.slice:cri-containerd:$n \
+    /srv/root systemd-$n /busybox sleep inf
 done"""
 _RUNNING = "ctr -n k8s.io tasks list | grep RUNNING | sort"
 
