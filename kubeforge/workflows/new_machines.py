@@ -37,6 +37,7 @@ def accept_losses(
     if recognized.lost:
         # There is no API to drain them through, and no etcd for them to leave.
         credentials.revoke_without_api(state, recognized.lost, _cluster_time(inventory, facts_by_name))
+        recognition.forget_host_keys(inventory, state, recognized.lost)
         members.remove_members(state, recognized.lost)
         context.reporter.note(
             f"The previous machines {', '.join(sorted(recognized.lost))} are no longer in the cluster, and "

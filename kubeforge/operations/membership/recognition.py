@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
@@ -45,6 +45,15 @@ def release_host_keys(inventory: model.Inventory, state: states.ClusterState) ->
             hosts = machine_identity.host_key_names(member)
             left[name] = hosts - present[name] if name in moving else hosts & taken - present.get(name, set())
         host_keys.set_aside(state.known_hosts, left, present)
+
+
+def forget_host_keys(inventory: model.Inventory, state: states.ClusterState, names: Collection[str]) -> None:
+    """Unpin the addresses of the lost members `names`, so that other machines can get them later."""
+    recorded = members.read(state)
+    hosts = {host for name in names for host in machine_identity.host_key_names(recorded[name])}
+    for machine in inventory.machines:
+        hosts -= machine_identity.host_key_names(members.from_machine(inventory, machine))
+    host_keys.remove_hosts(state.known_hosts, hosts)
 
 
 def recognize(

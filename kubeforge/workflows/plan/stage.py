@@ -161,6 +161,9 @@ def temporary_copy(state: states.ClusterState) -> Iterator[states.ClusterState]:
                     shutil.copy2(entry, state_copy.root / entry.name)
         try:
             yield state_copy
+        except errors.MachineError as error:
+            error.hint = error.hint.replace(str(state_copy.known_hosts), str(state.known_hosts))
+            raise
         finally:
             ansible.drop_ssh_connections(state_copy)
 

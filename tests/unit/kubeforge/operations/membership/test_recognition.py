@@ -15,10 +15,12 @@ from kubeforge.ssh import masters
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
 from kubeforge.workflows import new_machines
 from kubeforge.workflows.context import Context
+from kubeforge.workflows.plan import stage as plan
 from tests.support.ssh_server import SshServer
 
 NOW = datetime.datetime.now(datetime.UTC)
@@ -170,5 +172,15 @@ def test_new_machines_take_over_only_when_asked_and_keep_the_cas(site, name):
     new_machines.accept_losses(context, inventory, site.facts(**slots), recognized, {name})
     pki.run(inventory, site.state, NOW)
     assert not members.read(site.state) and (site.state.pki_dir / "ca.crt").read_text() == ca
+    pinned = [line.split()[0] for line in site.state.known_hosts.read_text().splitlines()]
+    assert f"[127.0.0.1]:{site.servers[2].port}" not in pinned
     old_worker = site.inventory(w1=2).machines[0]
     assert not machine_identity.read_proof(inventory, old_worker, site.state).names
+
+
+def test_plan_names_the_real_file_of_a_changed_host_key(site):
+    first, second, _ = site.state.known_hosts.read_text().splitlines()
+    site.state.known_hosts.write_text(f"{first.split()[0]} {second.partition(' ')[2]}\n")
+    with pytest.raises(errors.MachineError) as raised, plan.temporary_copy(site.state) as copy:
+        preflight.run(site.inventory(c1=1), copy.known_hosts, lambda machine, text: None)
+    assert raised.value.hint.endswith(f"remove its line from {site.state.known_hosts}")
