@@ -1,9 +1,8 @@
-"""From a cloud's outputs to a cluster that works: `provider: aws`, with a simulated region whose instances
-are machines on this computer, behind a bastion."""
+"""A hybrid cluster in a simulated AWS through changes of its settings. test_cloud_scenario.py has what all
+clouds share."""
 
 from __future__ import annotations
 
-import os
 import re
 import socket
 import sys
@@ -17,9 +16,9 @@ import yaml
 from control_plane.api import quantity
 from kubeforge.stages.provision.local import podman_containers
 from tests.cloud import leftovers
-from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION
-from tests.component.kubeforge.cloud import conftest, plugin
-from tests.e2e import ec2
+from tests.component.cloud_controller_manager.aws_world import REGION
+from tests.component.kubeforge.cloud import plugin
+from tests.e2e import cloud_network, ec2
 from tests.e2e.cluster import (
     ON_THIS_DISK,
     Cluster,
@@ -38,19 +37,19 @@ from tests.e2e.watching import SOON, WatchProcess
 def cloud_inventory(bare_metal_ssh_key: Path, *pools: Object, disk: int = 40) -> Object:
     cloud = {
         "region": REGION,
-        "network": str(ec2.INSIDE),
-        "access": {"nodes_from": [str(ec2.OUTSIDE)]},
+        "network": str(cloud_network.INSIDE),
+        "access": {"nodes_from": [str(cloud_network.OUTSIDE)]},
         "control_plane": {"count": 1, "disk": disk},
         "pools": list(pools),
         "csi": False,  # The machines reach no registry, and `up` would wait for the driver.
     }
     metal_host = {
-        "ansible_host": ec2.METAL,
+        "ansible_host": cloud_network.METAL,
         "ansible_user": "root",
         "ansible_ssh_private_key_file": str(bare_metal_ssh_key),
     }
     metal_host["kubeforge_node_taints"] = "metal=:NoSchedule"
-    settings = {"name": ec2.CLUSTER, "provider": "aws", "cloud": cloud}
+    settings = {"name": cloud_network.CLUSTER, "provider": "aws", "cloud": cloud}
     return {
         "all": {
             "vars": {"kubeforge": settings, "kubelet": ON_THIS_DISK},
@@ -62,23 +61,17 @@ def cloud_inventory(bare_metal_ssh_key: Path, *pools: Object, disk: int = 40) ->
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[plugin.Plugin]:
     """The provider plugin with which the Pulumi engine creates the stack."""
-    with pytest.MonkeyPatch.context() as patch:
-        region = ec2.Region(tmp_path_factory.mktemp("region"))
-        try:
-            endpoint = {"AWS_REGION": REGION, "AWS_ENDPOINT_URL": region.server.url}
-            for name, value in {**ENVIRONMENT, **endpoint}.items():
-                patch.setenv(name, value)
-            world = ec2.Machines(region.server.client)
-            with conftest.engine("aws", world, patch, programs=os.environ["PATH"]) as engine:
-                yield engine
-        finally:
-            region.close()
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        ec2.open_region(tmp_path_factory.mktemp("region"), patch) as region,
+    ):
+        yield region.engine
 
 
 @pytest.fixture(scope="module")
 def bare_metal_ssh_key(cloud: plugin.Plugin, tmp_path_factory: pytest.TempPathFactory) -> Path:
     key = tmp_path_factory.mktemp("metal") / "key"
-    ec2.start_bare_metal_machine(key)
+    cloud_network.start_bare_metal_machine(key)
     return key
 
 
@@ -87,9 +80,9 @@ def cluster(bare_metal_ssh_key: Path, tmp_path_factory: pytest.TempPathFactory) 
     """One control-plane machine, two pools of one worker each, and a worker outside of the cloud."""
     pools = ({"name": "work", "count": 1}, {"name": "spare", "count": 1})
     new_cluster = Cluster(
-        tmp_path_factory.mktemp("cloud"), ec2.CLUSTER, cloud_inventory(bare_metal_ssh_key, *pools)
+        tmp_path_factory.mktemp("cloud"), cloud_network.CLUSTER, cloud_inventory(bare_metal_ssh_key, *pools)
     )
-    assert f"Cluster {new_cluster.name} is up at https://{ec2.API}:6443" in new_cluster.up()
+    assert f"Cluster {new_cluster.name} is up at https://{cloud_network.API}:6443" in new_cluster.up()
     return new_cluster
 
 
@@ -126,7 +119,7 @@ def test_machines_are_reachable_only_through_bastion(cluster: Cluster) -> None:
     assert cluster.on("work-1", "id", "-un").strip() == "admin"
     assert "Started kubelet.service" in cluster.kubeforge("logs", "-m", "work-1", "-u", "kubelet").stdout
     assert "All 4 machines of cluster cloudy pass the preflight checks" in cluster.kubeforge("doctor").stdout
-    assert f"API https://{ec2.API}:6443 is available" in cluster.kubeforge("status").stdout
+    assert f"API https://{cloud_network.API}:6443 is available" in cluster.kubeforge("status").stdout
 
 
 def test_generated_inventory_works_with_ansible(cluster: Cluster) -> None:
@@ -163,7 +156,7 @@ def test_up_applies_only_changed_cloud_settings_in_order(cluster: Cluster, bare_
         offsets = [output.find(step) for step in steps]
         assert -1 not in offsets and offsets == sorted(offsets), output
     assert set(node_addresses(cluster)) == {"cp2", "spare-2", "spare-3", "metal1"}
-    assert len(podman_containers.list_containers(ec2.CLUSTER)) == 5
+    assert len(podman_containers.list_containers(cloud_network.CLUSTER)) == 5
     assert cluster.get("deployment", "web", namespace="default")["status"]["readyReplicas"] == 2
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
 
@@ -201,12 +194,12 @@ def test_watch_command_creates_only_cloud_machines(cluster: Cluster, bare_metal_
         cluster.kubectl("rollout", "status", "deployment/large", f"--timeout={SOON}s", seconds=SOON + 10)
         watch.wait_for_log("pool spare: 2 -> 3 machines, for default/large-")
         watch.wait_for_log("\ndone in ", times=2)
-        ec2.run_on_bare_metal("systemctl", "stop", "ssh", "kubelet")
+        cloud_network.run_on_bare_metal("systemctl", "stop", "ssh", "kubelet")
         watch.wait_for_log(
             "metal1 is unhealthy and is not replaced: KubeForge did not create it; repair it, or "
             "remove it with: "
         )
-        ec2.run_on_bare_metal("systemctl", "start", "ssh", "kubelet")
+        cloud_network.run_on_bare_metal("systemctl", "start", "ssh", "kubelet")
     assert set(node_addresses(cluster)) == {"cp2", "spare-1", "spare-2", "spare-3", "metal1"}
 
 
@@ -229,7 +222,7 @@ def test_down_keeps_state_until_cloud_resources_are_deleted(cluster: Cluster, cl
     cluster.down()
     assert not cluster.state.exists()
     # A machine of one's own stays, without what was put there.
-    ec2.run_on_bare_metal("test", "!", "-e", "/etc/kubernetes")
-    (metal,) = podman_containers.list_containers(ec2.CLUSTER)
-    ec2.remove(metal)
-    assert leftovers.aws_leftovers(ec2.CLUSTER, *clients) == []
+    cloud_network.run_on_bare_metal("test", "!", "-e", "/etc/kubernetes")
+    (metal,) = podman_containers.list_containers(cloud_network.CLUSTER)
+    cloud_network.remove(metal)
+    assert leftovers.aws_leftovers(cloud_network.CLUSTER, *clients) == []

@@ -135,7 +135,7 @@ def _check_model(module: Any, model: Any, value: Any, existing: str, field_path:
 class SimulatedAzure:
     """A resource group with a network. ``resources`` is keyed by lowercase resource ID."""
 
-    def __init__(self, directory: Path, cluster: str) -> None:
+    def __init__(self, directory: Path, cluster: str, host: str = "127.0.0.1") -> None:
         self.resources: dict[str, Any] = {}
         self.problems: list[str] = []
         #: The code with which the next operation fails.
@@ -149,8 +149,8 @@ class SimulatedAzure:
         self._lock = threading.RLock()
         self._count = 0
         self._polls: dict[str, int] = {}
-        certificate = _write_self_signed_certificate(directory)
-        self._servers = [ThreadingHTTPServer(("127.0.0.1", 0), _make_handler_class(self)) for _ in range(2)]
+        certificate = _write_self_signed_certificate(directory, host, "management.azure.com")
+        self._servers = [ThreadingHTTPServer((host, 0), _make_handler_class(self)) for _ in range(2)]
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(certificate)
         manager, metadata = self._servers
@@ -158,7 +158,7 @@ class SimulatedAzure:
         self._threads = [
             threading.Thread(target=server.serve_forever, args=(0.02,)) for server in self._servers
         ]
-        self.url = f"https://127.0.0.1:{manager.server_address[1]}"
+        self.url = f"https://{host}:{manager.server_address[1]}"
         resource_id = f"{NETWORK}/networkSecurityGroups/nodes"
         self.put(resource_id, {"location": LOCATION, "properties": {"securityRules": []}})
         self.config = directory / "azure.json"
@@ -181,7 +181,7 @@ class SimulatedAzure:
         self.environment = {
             **os.environ,
             "REQUESTS_CA_BUNDLE": str(certificate),
-            "AZURE_POD_IDENTITY_AUTHORITY_HOST": f"http://127.0.0.1:{metadata.server_address[1]}",
+            "AZURE_POD_IDENTITY_AUTHORITY_HOST": f"http://{host}:{metadata.server_address[1]}",
         }
 
     def __enter__(self) -> SimulatedAzure:
@@ -471,10 +471,10 @@ class SimulatedAzure:
                 settings.setdefault("privateIPAddress", f"10.80.9.{self._count % 250}")
 
 
-def _write_self_signed_certificate(directory: Path) -> Path:
+def _write_self_signed_certificate(directory: Path, *names: str) -> Path:
     """A key and a self-signed certificate for this server, in one file."""
     key, path = certs.new_key(), directory / "azure.pem"
-    path.write_bytes(certs.pem(key, certs.certificate("azure", key, ca=True, sans=["127.0.0.1"])))
+    path.write_bytes(certs.pem(key, certs.certificate("azure", key, ca=True, sans=list(names))))
     return path
 
 

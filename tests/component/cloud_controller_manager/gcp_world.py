@@ -23,7 +23,7 @@ from tests.support import certs
 
 PROJECT, REGION = "testing-1", "europe-west3"
 ZONES = tuple(f"{REGION}-{letter}" for letter in "abc")
-_TOKEN = "token-of-the-test"
+TOKEN = "token-of-the-test"
 _BASE = "/compute/v1/"
 #: Fields that refer to other resources, which must be there; and forbid deleting those.
 _REFERENCES = (
@@ -54,7 +54,7 @@ class SimulatedGcp:
         self.unknown_rights = 0
         self._lock = threading.Lock()
         self._count = 0
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), _make_handler_class(self))
+        self._server = ThreadingHTTPServer(("127.0.0.1", 0), make_handler_class(self))
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,))
         self.url = f"http://127.0.0.1:{self._server.server_address[1]}"
         project_path = f"projects/{PROJECT}"
@@ -119,7 +119,7 @@ class SimulatedGcp:
         del self.resources[path]
 
     def resources_of(self, collection: str) -> list[dict[str, Any]]:
-        return [value for path, value in self.resources.items() if path.split("/")[-2] == collection]
+        return [value for path, value in self.resources.copy().items() if path.split("/")[-2] == collection]
 
     def targets(self) -> set[tuple[str, str]]:
         """Zones and names of the instances behind all backend services."""
@@ -138,7 +138,7 @@ class SimulatedGcp:
 
     def request(self, verb: str, path: str, body: Any = None) -> Any:
         """Sends a request like a client that waits for the operation to finish. Raises Refusal."""
-        target, token = f"{_BASE}{path}", f"Bearer {_TOKEN}"
+        target, token = f"{_BASE}{path}", f"Bearer {TOKEN}"
         code, response = self.answer(verb, target, token, json.dumps(body).encode() if body else b"")
         if code == 200 and str(response.get("name", "")).startswith("operation-"):
             scope = re.match(r"projects/[^/]+/(global|(zone|region)s/[^/]+)", path)
@@ -154,9 +154,9 @@ class SimulatedGcp:
     def answer(self, verb: str, target: str, token: str, data: bytes) -> tuple[int, Any]:
         split = urlsplit(target)
         if split.path == "/token":
-            return 200, {"access_token": _TOKEN, "expires_in": 3600, "token_type": "Bearer"}
+            return 200, {"access_token": TOKEN, "expires_in": 3600, "token_type": "Bearer"}
         try:
-            if token != f"Bearer {_TOKEN}":
+            if token != f"Bearer {TOKEN}":
                 raise ApiRejection(401, f"credentials: {token!r}")
             if self.unknown_rights:
                 self.unknown_rights -= 1
@@ -345,7 +345,7 @@ def _matches_filter(value: dict[str, Any], text: str) -> bool:
     return bool(re.fullmatch(match[3], actual)) if match[2] == "eq" else actual == match[3]
 
 
-def _make_handler_class(world: SimulatedGcp) -> type[BaseHTTPRequestHandler]:
+def make_handler_class(world: SimulatedGcp) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
         disable_nagle_algorithm = True

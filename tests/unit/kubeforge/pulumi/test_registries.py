@@ -20,7 +20,9 @@ NODES = {"prod-cp1", "prod-cp2", "prod-cp3", "prod-default-1", "prod-default-2"}
     ("provider", "registry", "prefix"),
     [("aws", ECR, ECR), ("gcp", ARTIFACTS, f"{ARTIFACTS}/"), ("azure", ACR, "shop.azurecr.io")],
 )
-def test_registry_name_gives_its_images_and_others_are_rejected(provider: str, registry: str, prefix: str) -> None:
+def test_registry_name_gives_its_images_and_others_are_rejected(
+    provider: str, registry: str, prefix: str
+) -> None:
     assert providers.CLOUDS[provider].registry.image_prefix(registry) == prefix
     with pytest.raises(ValueError, match="write it like"):
         providers.CLOUDS[provider].registry.parse("docker.io")
@@ -42,7 +44,9 @@ def test_gcp_nodes_may_pull_from_the_listed_repository() -> None:
     assert set(accounts) == NODES
     assert all(account["scopes"][-1].endswith("/devstorage.read_only") for account in accounts.values())
     grants = graph.resources_of_kind("RepositoryIamMember").values()
-    assert {grant["member"] for grant in grants} == {f"serviceAccount:{a['email']}" for a in accounts.values()}
+    assert {grant["member"] for grant in grants} == {
+        f"serviceAccount:{a['email']}" for a in accounts.values()
+    }
     assert [(grant["project"], grant["repository"]) for grant in grants] == [("images-1", "shop")] * 2
 
 
@@ -51,12 +55,16 @@ def test_azure_nodes_may_pull_from_the_listed_registry() -> None:
     machines = graph.resources_of_kind("VirtualMachine")
     assert {name for name, inputs in machines.items() if "identity" in inputs} == NODES
     assert machines["prod-cp1"]["identity"] != machines["prod-default-1"]["identity"]
-    grants = [name for name, grant in graph.resources_of_kind("RoleAssignment").items() if grant["scope"] == ACR]
+    grants = [
+        name for name, grant in graph.resources_of_kind("RoleAssignment").items() if grant["scope"] == ACR
+    ]
     assert sorted(grants) == ["prod-control-plane-pulls-shop", "prod-workers-pulls-shop"]
 
 
 @pytest.mark.parametrize(("provider", "registry"), [("aws", ECR), ("gcp", ARTIFACTS), ("azure", ACR)])
-def test_first_registry_replaces_nodes_only_where_it_would_stop_them_all(provider: str, registry: str) -> None:
+def test_first_registry_replaces_nodes_only_where_it_would_stop_them_all(
+    provider: str, registry: str
+) -> None:
     settings = cloud.CloudSettings(region="r", zones=("a",))
     existing = [
         msgspec.convert({**machine.to_machine_fields, "address": "", "zone": "a"}, cloud.CloudMachine)
