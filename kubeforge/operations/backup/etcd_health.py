@@ -21,6 +21,8 @@ DAMAGE_PATTERN = (
     r"|(^panic|(fatal|panic).,).*(unexpected EOF|checksum error|invalid page|file size too small)"
 )
 """What etcd logs as it exits because of its data. The collection's `etcd_member` rejoins such a member."""
+HARMLESS_PATTERN = r'^\{"level":"(debug|info|warn)"|/registry/'
+"""Lines that prove no damage: etcd has continued, or it quotes a key, which any user can choose."""
 # A linearizable read proves quorum. `endpoint health` does not: etcd 3.5 also fails it for any alarm.
 SCRIPT = f"""
 ctl() {{
@@ -33,7 +35,8 @@ if ctl get health >/dev/null || ctl get health >/dev/null; then
   echo etcd-quorum=yes
   echo "etcd-members=$(ctl member list | wc -l)"
   ctl alarm list | sed -n 's/.*alarm:/etcd-alarm=/p'
-elif journalctl -q -ocat --since=-30s _SYSTEMD_UNIT=etcd.service | grep -qE '{DAMAGE_PATTERN}'; then
+elif journalctl -q -ocat --since=-30s _SYSTEMD_UNIT=etcd.service |
+  grep -avE '{HARMLESS_PATTERN}' | grep -qE '{DAMAGE_PATTERN}'; then
   echo etcd-damaged=yes
 fi
 true

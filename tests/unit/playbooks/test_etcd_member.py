@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import getpass
 import json
+import os
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +69,13 @@ def test_old_etcd_member_joins_recovered_cluster_not_other_old_member(cluster: C
     assert list(cluster.data.glob("member.before-rejoin-*/wal"))
 
 
+def test_member_without_data_at_a_new_address_replaces_its_previous_entry(cluster: Cluster) -> None:
+    previous = {"ID": 1, "name": "m1", "peerURLs": ["https://192.0.2.9:2380"]}
+    cluster.views = {"192.0.2.2": [previous, *member_list(2, 3)]}
+    assert cluster.run(has_data=False)["joined"]
+    assert [change[1:3] for change in cluster.changes] == [("remove", "1"), ("add", "m1")]
+
+
 def test_surviving_etcd_member_keeps_its_data_despite_old_members(cluster: Cluster) -> None:
     cluster.views = {"192.0.2.2": member_list(1, 2, 3), "192.0.2.3": member_list(1, 2, 3)}
     assert not cluster.run(has_data=True)["changed"]
@@ -105,12 +114,20 @@ created by go.etcd.io/etcd/raft.RestartNode
 \tgo.etcd.io/etcd/raft/node.go:242 +0x24a
 etcd.service: Failed with result 'exit-code'.
 """
+# A member without quorum logs the key of each read, and any user can name a Role like this.
+HEALTHY = """\
+{"level":"warn","msg":"apply request took too long","request":"key:\\"/registry/roles/team/crc mismatch\\" "}
+read-only range request "key:\\"/registry/roles/team/invalid database\\" " took too long (2s) to execute
+{"level":"warn","msg":"failed to read a snap file","error":"snap: crc mismatch"}
+"""
 
 
 @pytest.mark.parametrize(
     ("log", "with_quorum", "rejoins"),
     [
         (OUTDATED, ["192.0.2.2"], True),
+        (HEALTHY + OUTDATED, ["192.0.2.2"], True),
+        (HEALTHY, ["192.0.2.2"], False),
         (OUTDATED, [], False),
         (OUTDATED, ["192.0.2.2", "127.0.0.1"], False),
         ("panic: write /var/lib/etcd/member/wal/0.tmp: no space left on device", ["192.0.2.2"], False),
@@ -129,6 +146,15 @@ def test_only_a_member_that_exits_because_of_its_data_rejoins(
 
 def test_status_promises_to_rejoin_the_members_that_up_rejoins():
     assert etcd_health.DAMAGE_PATTERN == etcd_member.DAMAGE_PATTERN
+    assert etcd_health.HARMLESS_PATTERN == etcd_member.HARMLESS_PATTERN
+
+
+@pytest.mark.parametrize(("log", "is_damaged"), [(HEALTHY, False), (HEALTHY + OUTDATED, True)])
+def test_status_takes_only_a_fatal_error_for_damage(tmp_path, log, is_damaged):
+    (tmp_path / "log").write_text(log)
+    script = f"etcdctl() {{ false; }}; journalctl() {{ cat log; }}; {etcd_health.SCRIPT}"
+    output = subprocess.check_output(["sh", "-c", script], cwd=tmp_path, env={"PATH": os.defpath}, text=True)
+    assert etcd_health.parse(output.splitlines()).is_damaged == is_damaged
 
 
 def test_errors_show_why_etcd_exited_without_its_stack_trace():

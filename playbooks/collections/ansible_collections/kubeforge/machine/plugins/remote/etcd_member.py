@@ -38,6 +38,8 @@ DAMAGE_PATTERN = (
     r"|(^panic|(fatal|panic).,).*(unexpected EOF|checksum error|invalid page|file size too small)"
 )
 """What etcd logs as it exits because of its data. Other failures, such as a wrong flag, keep the member."""
+HARMLESS_PATTERN = r'^\{"level":"(debug|info|warn)"|/registry/'
+"""Lines that prove no damage: etcd has continued, or it quotes a key, which any user can choose."""
 NO_QUORUM = (
     "etcd has no quorum, so {name} cannot join it; bring the other members back, or run: "
     "kubeforge recover-etcd"
@@ -149,6 +151,8 @@ def join(params: dict[str, Any], endpoints: list[str], members: list[dict[str, A
     # A member has no name until it starts. If an interrupted run added this one to a single-member cluster
     # as a voting member, there is no quorum until then.
     own_member = next((member for member in members if url in member["peerURLs"]), None)
+    # A machine that has moved is listed at its previous address.
+    own_member = own_member or next((member for member in members if member.get("name") == name), None)
     if own_member is None or own_member.get("name"):
         if not has_quorum(endpoints):
             raise Failure(NO_QUORUM.format(name=name))
@@ -260,7 +264,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 
 def has_damaged_data(params: dict[str, Any]) -> bool:
     """Return whether this member has just exited because of its data, and has not recovered."""
-    if not re.search(DAMAGE_PATTERN, systemd.recent_output("etcd", 30), re.MULTILINE):
+    lines = systemd.recent_output("etcd", 30).split("\n")
+    if not any(re.search(DAMAGE_PATTERN, line) and not re.search(HARMLESS_PATTERN, line) for line in lines):
         return False
     return not has_quorum([f"https://127.0.0.1:{params['client_port']}"])
 
