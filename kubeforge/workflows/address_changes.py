@@ -105,7 +105,8 @@ def _peers(context: Context, outcome: Outcome) -> etcd_peers.Peers:
         for machine in outcome.inventory.etcd
         if machine.name in names and "etcd" in outcome.facts[machine.name].own_units
     ]
-    return etcd_peers.Peers(machines, len(names), context.state, context.reporter.step)
+    holders = [machine.name for machine in machines if outcome.facts[machine.name].has_etcd_data]
+    return etcd_peers.Peers(machines, len(names), holders, context.state, context.reporter.step)
 
 
 def _stop_services(context: Context, inventory: model.Inventory, machine: model.Machine) -> None:

@@ -26,14 +26,19 @@ _RETRY = "correct that, and run kubeforge up again"
 
 
 class Peers:
-    """The reachable members of an etcd cluster that has `size` members in all."""
+    """The reachable members of an etcd cluster that has `size` members in all. `holders` still have data."""
 
     def __init__(
-        self, machines: Sequence[model.Machine], size: int, state: states.ClusterState, progress: Progress
+        self,
+        machines: Sequence[model.Machine],
+        size: int,
+        holders: Collection[str],
+        state: states.ClusterState,
+        progress: Progress,
     ) -> None:
         self._machines, self._state, self._progress = machines, state, progress
         self._majority = size // 2 + 1
-        self._size = size
+        self._size, self._holders = size, holders
 
     def move(self, names: Collection[str], stop_api_servers: Callable[[], None]) -> bool:
         """Move the members `names`. Return False if etcd lacks a quorum for another reason.
@@ -48,6 +53,7 @@ class Peers:
         if voter is None and (self._size == 1 or len(self._machines) - len(moved) >= self._majority):
             return False
         if voter is None:
+            self._require_most_of_the_data()
             stop_api_servers()
             voter = self._form_cluster_of_one()
         voters = self._update_urls(voter)
@@ -99,15 +105,17 @@ class Peers:
             except waiting.TimedOut:
                 return None
 
-    def _form_cluster_of_one(self) -> model.Machine:
-        if len(self._machines) < self._majority:
+    def _require_most_of_the_data(self) -> None:
+        if len(self._holders) < self._majority:
             # The absent members may have newer data, or a quorum of their own.
             raise errors.VerifyError(
-                f"etcd has no quorum, because the inventory has only {len(self._machines)} of its "
+                f"etcd has no quorum, because the inventory has only {len(self._holders)} of its "
                 f"{self._size} members with their data",
-                hint="put the other members back into the inventory, or if they are lost, run: "
-                "kubeforge recover-etcd",
+                hint="put the other members back into the inventory and mount their disks, or if they are "
+                "lost, run: kubeforge recover-etcd",
             )
+
+    def _form_cluster_of_one(self) -> model.Machine:
         replies = fan_out.run(lambda machine: self._step(machine, "stop"), self._machines)
         newest, reply = max(zip(self._machines, replies, strict=True), key=lambda pair: pair[1]["commit"])
         self._progress(newest.name, "restarting etcd from this member's data, which is the newest")
