@@ -22,7 +22,11 @@ def confirm_removals(inventory: model.Inventory, state: states.ClusterState, *, 
     current_members = members.read(state)
     removals = removal_plan.find_removals(inventory, current_members)
     replaced_machines = clouds.machines_to_replace(inventory, state)
-    if not (removals or replaced_machines) or removal_plan.removal_problems(inventory, current_members):
+    # Preflight finds out later whether the machines at new addresses have moved or are new ones.
+    readdressed = [member.name for member in removal_plan.with_new_address(inventory, current_members)]
+    if not (removals or replaced_machines) or all(
+        removal_plan.removal_problems(inventory, current_members, replaced) for replaced in ((), readdressed)
+    ):
         return  # the problems are reported later, with all others
     nodes = drain.list_node_members(state)
     nodeless_workers = [

@@ -134,9 +134,16 @@ def _copies(
     for name in sorted(names):
         owner = kubelet_certificates.node_name(facts_by_name[name])
         if owner != name and owner in recorded and (machine := inventory.find_machine(name)):
+            is_renamed = machine.address == recorded[owner].address and not inventory.find_machine(owner)
+            if not is_renamed:
+                remedy = ", or reinstall its operating system"
+            elif removal_plan.datastore_members(recorded) == (recorded[owner],):
+                remedy = ", because the only machine with the cluster's data cannot be renamed"
+            else:
+                remedy = f", or to rename it, first run: kubeforge remove {owner}"
             yield (
                 f"{name}: the machine at {machine.address} is {owner} or a copy of it, because it has its "
-                f"kubelet's certificate; list it as {owner}, or reinstall its operating system"
+                f"kubelet's certificate; list it as {owner}{remedy}"
             )
 
 

@@ -145,11 +145,13 @@ def removal_problems(
             + ("" if holders & {member.name for member in removals.changed} else _IF_LOST)
         )
     controllers = [member for member in removals.changed if "control_plane" in member.roles]
-    if len(controllers) > 1:
+    role_changes = find_removals(inventory, current).changed
+    # Lost machines cannot be put back, so several can be replaced at once.
+    if len(controllers) > 1 and any(member in role_changes for member in controllers):
         names = ", ".join(member.name for member in controllers)
         lines.append(
-            f"{names}: only one control-plane machine at a time can change its role or be replaced; "
-            "revert all but one, run up, and then continue with the next"
+            f"{names}: only one control-plane machine at a time can change its role; "
+            "revert the other changes, run up, and then continue with the next"
         )
     for member in removals.changed:
         new_machine = inventory.find_machine(member.name)
@@ -166,7 +168,7 @@ def removal_problems(
         lines += [
             f"{member.name}: its role cannot change while the control plane changes addresses; run up with "
             "the new addresses first, then change it"
-            for member in find_removals(inventory, current).changed
+            for member in role_changes
         ]
     lines += [
         f"{member.name}: the only machine with the cluster's data cannot change its address while etcd "

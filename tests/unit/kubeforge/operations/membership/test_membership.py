@@ -9,8 +9,11 @@ import msgspec
 import pytest
 import yaml
 
+from kubeforge import errors
+from kubeforge.cli import removal_prompt
 from kubeforge.inventory import load, members, model
 from kubeforge.operations.membership import quorum_check, removal_plan
+from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.state import local as states
 from kubeforge.workflows.plan import stage as plan
 
@@ -79,6 +82,30 @@ def test_machine_with_a_new_address_rejoins_only_if_it_is_a_new_machine(tmp_path
     assert names(removal_plan.find_removals(moved, old, {"w1"}).changed) == ["w1"]
     assert names(removal_plan.find_moves(moved, old, {"w1"})) == ["c1"]
     assert "the machine at 10.0.0.8 is a new one" in removal_plan.describe_removal(old["w1"], moved)
+
+
+def test_members_that_were_lost_together_can_be_replaced_together(tmp_path: Path) -> None:
+    """As after `recover-etcd`, when there is no machine at their previous addresses to revert to."""
+    old = members_of(inventory(tmp_path, "c1", "c2", "c3"))
+    new = inventory(tmp_path, "c1", "c2", "c3", addresses={"c1": 6, "c2": 7, "c3": 8})
+    assert "every machine with" in removal_plan.removal_problems(new, old, {"c1", "c2", "c3"})[0]
+    new = inventory(tmp_path, "c1", "c2", "c3", addresses={"c2": 7, "c3": 8})
+    assert removal_plan.removal_problems(new, old, {"c2", "c3"}) == []
+    assert names(removal_plan.split_before_and_after_converge(new, old, {"c2", "c3"})[0]) == ["c2", "c3"]
+
+
+def test_a_role_change_is_confirmed_although_a_new_address_may_still_rule_it_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If c3 turns out to be a new machine, the run goes ahead and wipes w1."""
+    monkeypatch.setattr(drain, "list_node_members", lambda state: {})
+    monkeypatch.setattr(volume_losses, "data_loss_warnings", lambda state, names: [])
+    state = states.ClusterState(tmp_path / "state")
+    members.record_members(state, inventory(tmp_path, "c1", "c2", "c3", "w1"))
+    new = inventory(tmp_path, "c1", "c3", "w1:control_plane", addresses={"c3": 8})
+    assert not removal_plan.removal_problems(new, members.read(state), {"c3"})
+    with pytest.raises(errors.ConfigError, match="w1 leaves and rejoins"):
+        removal_prompt.confirm_removals(new, state, yes=False)
 
 
 @pytest.mark.parametrize(

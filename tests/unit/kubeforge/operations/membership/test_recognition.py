@@ -14,7 +14,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import facts, kubelet_certificates
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
@@ -108,6 +108,23 @@ def test_copy_is_rejected_while_the_original_runs(site):
 def test_machine_cannot_take_another_members_name(site):
     with pytest.raises(errors.MachineError, match=r"w1: the machine at 127\.0\.1\.3 is w2"):
         site.recognize(c1=1, w1=3, w2=2)
+
+
+@pytest.mark.parametrize(
+    ("slots", "advice"),
+    [
+        ({"c1": 1, "w9": 2}, "to rename it, first run: kubeforge remove w1"),
+        ({"w9": 1}, "list it as c1, because the only machine with the cluster's data cannot be renamed"),
+        ({"c1": 1, "w1": 2, "w9": 4}, "list it as w1, or reinstall its operating system"),
+    ],
+)
+def test_renamed_machine_is_told_from_a_copy(site, monkeypatch, slots, advice):
+    shutil.copytree(site.disk(2), site.disk(4))
+    found = site.facts(**slots)
+    found["w9"] = msgspec.structs.replace(found["w9"], kubelet_client="w1" if "c1" in slots else "c1")
+    monkeypatch.setattr(kubelet_certificates, "node_name", lambda item: item.kubelet_client)
+    with pytest.raises(errors.MachineError, match=advice):
+        recognition.recognize(site.inventory(**slots), site.state, found)
 
 
 def test_certificate_without_its_key_proves_nothing(site):
