@@ -88,9 +88,11 @@ class Peers:
 
     def _configure(self, machine: model.Machine) -> None:
         self._progress(machine.name, f"moving etcd to {machine.address}")
+        self._step(machine, "configure", address=machine.address, files=self._certificates(machine))
+
+    def _certificates(self, machine: model.Machine) -> dict[str, str]:
         directory = self._state.machines_dir / machine.name / "pki/etcd"
-        files = {path.name: path.read_text() for path in directory.iterdir() if path.name != "ca.key"}
-        self._step(machine, "configure", address=machine.address, files=files)
+        return {path.name: path.read_text() for path in directory.iterdir() if path.name != "ca.key"}
 
     def _find_quorum(self, seconds: float) -> model.Machine | None:
         """Return a member that is part of a quorum, or None if there is none in time."""
@@ -117,6 +119,10 @@ class Peers:
 
     def _form_cluster_of_one(self) -> model.Machine:
         replies = fan_out.run(lambda machine: self._step(machine, "stop"), self._machines)
+        # The certificates of the members that have not moved may have expired.
+        fan_out.run(
+            lambda item: self._step(item, "configure", files=self._certificates(item)), self._machines
+        )
         newest, reply = max(zip(self._machines, replies, strict=True), key=lambda pair: pair[1]["commit"])
         self._progress(newest.name, "restarting etcd from this member's data, which is the newest")
         self._call(newest, "etcd_recover", {"data": reply["data"]})

@@ -42,10 +42,11 @@ def _systemctl(*arguments: str) -> None:
 
 
 def configure(params: dict[str, Any]) -> dict[str, Any]:
-    """Install the certificates and URLs, and restart the member unless it already runs with them."""
+    """Install the certificates and any new URLs, and restart the member unless it already runs with them."""
     unit = f"{command.UNITS}/etcd.service"
     contents = {f"{etcdctl.PKI}/{name}": text for name, text in params["files"].items()}
-    contents[unit] = with_address((undo.read_file_if_exists(unit) or b"").decode(), params["address"])
+    if "address" in params:
+        contents[unit] = with_address((undo.read_file_if_exists(unit) or b"").decode(), params["address"])
     for path, text in contents.items():
         if undo.read_file_if_exists(path) not in (None, text.encode()):
             info = os.stat(path)
