@@ -140,6 +140,7 @@ def test_readme_commands_give_a_cluster_whose_application_survives_the_first_wor
         server.as_user("kubectl exec deployment/app -- sh -c 'echo kept >/data/file'")
 
         worker = {"ansible_host": server.servers.addresses["second"], "ansible_user": "admin"}
+        worker["ansible_ssh_private_key_file"] = "/home/admin/.ssh/id_ed25519"  # also for a run with sudo
         inventory["all"]["children"]["workers"] = {"hosts": {"second": worker}}
         server.as_user("umask 077; cat >~/.ssh/id_ed25519", server.servers.key.read_text())
         server.as_user("cat >inventory.yml", yaml.safe_dump(inventory))
