@@ -239,6 +239,7 @@ EXEMPT = {
     "cloud.": "tests/convergence/cloud covers them.",
     "images.csi.": "tests/convergence/cloud covers them.",
     "upgrade.skip_checks": "It leaves nothing in the cluster, and would hide what the walks look for.",
+    "allow_untested_os": "It only decides whether preflight accepts a machine.",
     "watch.": "Only `kubeforge watch` reads them, so they leave nothing in the cluster.",
     "kubernetes_version": "It has only one valid value.",
     "software.": "They need release archives, and etcd cannot go back; see tests/e2e/test_software.py.",

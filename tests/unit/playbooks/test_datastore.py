@@ -78,3 +78,16 @@ def test_datastore_restore_expires_revisions_that_clients_have_seen(tmp_path):
         assert table.get("kept").value == b"new" and table.get("deleted") is None
         assert table.create("later", b"", 0) > 10**13
         assert table.compact(table.revision, 10)
+
+
+@pytest.mark.parametrize(("operation", "left"), [("switch", ["had-data"]), ("abandon", [])])
+def test_the_api_servers_refusal_ends_with_new_data_or_on_request(tmp_path, monkeypatch, operation, left):
+    (record := tmp_path / "record").mkdir()
+    monkeypatch.setattr(datastore, "RECORD", str(record))
+    monkeypatch.setattr(datastore.systemd, "show", lambda unit: {"ActiveState": "inactive"})
+    for path in (record / "had-data", record / "empty", tmp_path / "state.db.restored"):
+        path.touch()
+    (tmp_path / "state.db").write_text("remains")
+    run(operation, tmp_path / "state.db", tmp_path / "saved")
+    assert [path.name for path in record.iterdir()] == left
+    assert [path.read_text() for path in tmp_path.glob("state.db.before-*")] == ["remains"]

@@ -264,6 +264,8 @@ def activate_staged_data(params: dict[str, Any]) -> dict[str, Any]:
         )
     backup = _move_aside(data, "before-restore")
     os.rename(new_path, data)
+    with suppress(FileNotFoundError):  # `up` must be able to finish a restore that stops here.
+        os.unlink(f"{RECORD}/empty")
     if params["store"] == "etcd":
         os.rmdir(os.path.dirname(new_path))
     return {"kept": backup}
