@@ -3,18 +3,33 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import yaml
 
+from control_plane.api import yamltext
 from control_plane.lib.files import atomic_write
 from kubeforge import errors, paths
 from kubeforge.state import local as states
 
 Document = dict[str, Any]
 _SECTIONS = ("clusters", "users", "contexts")
+_MAYBE_NOT_A_STRING = re.compile(r"[-+]?[._0-9]|[yYnN]$")
+
+
+class _Dumper(yaml.SafeDumper):
+    """Also quotes the strings that only kubectl takes for numbers or booleans, such as 089, 1e3 and y."""
+
+
+def _represent_string(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
+    style = '"' if _MAYBE_NOT_A_STRING.match(text) else None
+    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+
+_Dumper.add_representer(str, _represent_string)
 
 
 def default_target(environment: Mapping[str, str] = os.environ) -> Path:
@@ -56,7 +71,12 @@ def merge_into_file(target: Path, state: states.ClusterState, name: str) -> None
 
     Raises: errors.UsageError, errors.StateError, OSError.
     """
-    states.make_dir(target.parent)
+    for directory in reversed(target.parents):
+        if not directory.exists():
+            owner = _owner_to_keep(directory)
+            states.make_dir(directory)
+            if owner:
+                os.chown(directory, *owner, follow_symlinks=False)
     lock = Path(f"{target}.lock")
     try:
         lock.touch(exist_ok=False)
@@ -67,13 +87,22 @@ def merge_into_file(target: Path, state: states.ClusterState, name: str) -> None
     try:
         admin = yaml.safe_load(state.kubeconfig.read_text())
         try:
-            own = yaml.safe_load(target.read_text()) if target.exists() else None
+            own = yamltext.load(target.read_bytes()) if target.exists() else None
             document = merge({} if own is None else own, admin, name)
-        except (yaml.YAMLError, UnicodeError, AttributeError, KeyError, TypeError) as error:
+        except (ValueError, AttributeError, KeyError, TypeError) as error:
             raise errors.StateError(
                 f"{target} is not a valid kubeconfig", hint="repair it, or name another file in KUBECONFIG"
             ) from error
-        content = yaml.safe_dump(document, sort_keys=False, width=4096).encode()
-        atomic_write.write(target.resolve(), content, mode=states.PRIVATE_FILE)
+        content = yaml.dump(document, Dumper=_Dumper, sort_keys=False, width=4096).encode()
+        file = target.resolve()
+        atomic_write.write(file, content, mode=states.PRIVATE_FILE, owner=_owner_to_keep(file))
     finally:
         lock.unlink(missing_ok=True)
+
+
+def _owner_to_keep(path: Path) -> tuple[int, int] | None:
+    """For root, return the owner of `path`, or of its directory if it is new. sudo may keep a user's HOME."""
+    if os.geteuid() != 0:
+        return None
+    status = (path if path.exists() else path.parent).stat()
+    return (status.st_uid, status.st_gid) if status.st_uid else None

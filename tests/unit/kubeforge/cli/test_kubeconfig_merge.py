@@ -1,10 +1,12 @@
 """The kubeconfigs of several clusters can be used together."""
 
 import datetime
+import os
 
 import pytest
 import yaml
 
+from control_plane.api import yamltext
 from kubeforge.cli import main
 from kubeforge.inventory import load
 from kubeforge.stages.pki import stage
@@ -86,3 +88,34 @@ def test_invalid_or_locked_kubeconfig_is_left_alone(tmp_path, config):
     config.write_text("")
     config.with_suffix(".lock").touch()
     assert merge(state) == 9 and config.read_text() == ""
+
+
+def test_kubectl_reads_the_same_values_after_a_merge(tmp_path, config):
+    """PyYAML's dialect differs from kubectl's, which rejects the whole file if a string becomes a number."""
+    config.parent.mkdir()
+    config.write_text(
+        "users:\n- name: 'y'\n  user:\n    token: 12:30\n"
+        "    exec: {args: ['012345678901', '1e3', '0o17', 'true', 2027-01-01T00:00:00Z]}\n"
+    )
+    (user,) = yamltext.load(config.read_bytes())["users"]
+    assert merge(create_cluster(tmp_path / "a", "shop", "10.0.0.1")) == 0
+    assert yamltext.load(config.read_bytes())["users"][0] == user
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_merge_by_root_leaves_a_users_kubeconfig_to_that_user(tmp_path, config):
+    """`sudo -E` and the sudo of macOS keep HOME."""
+    state = create_cluster(tmp_path / "a", "shop", "10.0.0.1")
+    os.chown(tmp_path, 1234, 1235)
+    for _ in ("creates the file", "replaces it"):
+        assert merge(state) == 0
+        assert {(path.stat().st_uid, path.stat().st_gid) for path in (config.parent, config)} == {
+            (1234, 1235)
+        }
+
+    roots_file = state.root / "config"
+    roots_file.touch()
+    config.unlink()
+    config.symlink_to(roots_file)
+    assert merge(state) == 0
+    assert roots_file.stat().st_uid == 0
