@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from kubeforge.config import cloud, metal, providers, schema
+from kubeforge.config import cloud, metal, providers, registries, schema
 
 
 def render_cloud_config(settings: schema.ClusterSettings, outputs: cloud.CloudOutputs | None) -> str:
@@ -33,3 +33,16 @@ def credential_providers(settings: schema.ClusterSettings) -> list[dict[str, Any
             "defaultCacheDuration": "1m",
         }
     ]
+
+
+def with_cloud_registries(settings: schema.ClusterSettings) -> dict[str, registries.RegistrySettings]:
+    """Return `registries`, with entries that exempt the hosts of `cloud.registries` from that of `*`.
+
+    containerd would otherwise offer the machine's cloud token to those mirrors, or send it without TLS.
+    """
+    provider, entries = providers.CLOUDS.get(settings.provider), dict(settings.registries)
+    if provider and registries.ALL in entries:
+        for name in settings.cloud.registries:
+            host = provider.registry.image_prefix(name).partition("/")[0]
+            entries.setdefault(host, registries.RegistrySettings())
+    return entries

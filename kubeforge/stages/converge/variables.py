@@ -170,7 +170,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
             0
         ],
         "kubeforge_renew_before": int(settings.pki.renew_before.total_seconds()),
-        "kubeforge_registries": registries.containerd_registries(settings.registries),
+        "kubeforge_registries": registries.containerd_registries(clouds.with_cloud_registries(settings)),
         "kubeforge_registry_logins": registries.registry_credentials(settings.registries),
         "kubeforge_pause_image": settings.images.pause or images.PAUSE,
         **({"base_allow_untested_os": True} if settings.allow_untested_os else {}),

@@ -451,3 +451,20 @@ def test_haproxy_machine_without_a_public_address_is_certified_by_its_private_on
     balancer = cloud.CloudMachine(name="lb1", group="load_balancer", address="10.80.128.20")
     write_outputs(path, msgspec.structs.replace(outputs, machines=(*outputs.machines, balancer)))
     assert load.load(path).settings.api.extra_sans == ("10.80.128.20",)
+
+
+@pytest.mark.parametrize("has_own_mirror", [False, True])
+def test_mirror_of_all_registries_is_not_offered_the_clouds_token(
+    tmp_path: Path, has_own_mirror: bool
+) -> None:
+    """containerd sends the credentials of a pull to every host that it asks for the image."""
+    host = "123456789012.dkr.ecr.eu-central-1.amazonaws.com"
+    settings = f"{USUAL}  registries: [{host}]\nregistries:\n"
+    settings += "  '*': {mirrors: ['https://all.example'], insecure: true}\n"
+    if has_own_mirror:
+        settings += f"  {host}: {{mirrors: ['https://own.example']}}\n"
+    inventory = load.load(write(tmp_path, settings))
+    entries = variables.cluster_variables(inventory, states.ClusterState(tmp_path))["kubeforge_registries"]
+    (entry,) = (entry for entry in entries if entry["name"] == host)
+    assert (entry["server"]["url"], entry["server"]["skip_verify"]) == (f"https://{host}", False)
+    assert [mirror["url"] for mirror in entry["hosts"][:1]] == ["https://own.example"] * has_own_mirror
