@@ -172,6 +172,7 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
 
     In Google Cloud and Azure, a provider ID holds only names, so a recreated VM has the same one.
     `instance_id` is the cloud's ID of this very VM, and `generation` counts how often that has changed.
+    `recreated` stays set until `up` has deleted the previous VM's Node and revoked its credentials.
     """
 
     name: str
@@ -192,6 +193,7 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     taints: tuple[dict[str, str], ...] = ()
     joined: bool = False
+    recreated: bool = False
 
     @property
     def identity(self) -> str:

@@ -84,6 +84,14 @@ def mark_control_plane_joined(state: states.ClusterState) -> bool:
     return joined_ids != controllers
 
 
+def clear_recreated_flags(state: states.ClusterState) -> None:
+    """Record that the cluster no longer has the Nodes and credentials of the VMs that were recreated."""
+    if outputs := read_outputs(state):
+        machines = tuple(msgspec.structs.replace(machine, recreated=False) for machine in outputs.machines)
+        joined_ids = {machine.provider_id for machine in machines if machine.joined}
+        write_outputs(state, msgspec.structs.replace(outputs, machines=machines), joined_ids)
+
+
 def machines_to_replace(inventory: model.Inventory, state: states.ClusterState) -> dict[str, str]:
     """Return the control-plane machines that still need replacing, with the reason for each."""
     outputs = read_outputs(state) if is_cloud_provider(inventory.settings) else None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kubeforge import errors
-from kubeforge.inventory import example_addresses, members
+from kubeforge.inventory import clouds, example_addresses, members
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials, lost_volumes, recognition, removal_plan
@@ -64,7 +64,9 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
     recreated_names = [
-        machine.name for machine in machine_states if old_identities.get(machine.name, "") != machine.identity
+        machine.name
+        for machine in machine_states
+        if machine.recreated or old_identities.get(machine.name, "") != machine.identity
     ]
     if new_names or recreated_names:
         ansible.drop_ssh_connections(context.state)
@@ -74,6 +76,8 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
     for warning in credentials.revoke(outcome.inventory, context.state, replaced_names, force=True):
         context.reporter.note(f"warning: {warning}")
     drain.delete_nodes(context.state, replaced_names)
+    if any(machine.recreated for machine in machine_states):
+        clouds.clear_recreated_flags(context.state)
     return update_outcome(
         outcome,
         inventory=provisioning.add_connection_details(outcome.inventory, machines, context.state),

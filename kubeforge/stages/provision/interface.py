@@ -133,7 +133,8 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     """An existing machine, as its provider sees it.
 
     `leaving` means that `retire` would delete it as unwanted or outdated. `identity`, if the provider has
-    one, distinguishes it from earlier machines of the same name.
+    one, distinguishes it from earlier machines of the same name. `recreated` means that the Node and the
+    credentials of an earlier one may remain.
     """
 
     name: str
@@ -141,6 +142,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     running: bool
     leaving: bool = False
     identity: str = ""
+    recreated: bool = False
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):

@@ -197,8 +197,9 @@ class StackProvider:
         ):
             # A stopped machine gets a new address when it is started.
             outputs = msgspec.convert(stack.up(self._progress_callback(progress)).outputs, cloud.CloudOutputs)
+        outputs = recreated_machines.with_generations(old_outputs, outputs)
         outputs = msgspec.structs.replace(
-            recreated_machines.with_generations(old_outputs, outputs),
+            recreated_machines.with_recreated_flags(old_outputs, outputs),
             debian_release=self._pinned_settings(old_outputs).effective_debian_release,
             placement=immutable_settings.placement(self._provider_name, self.settings),
         )
@@ -314,6 +315,7 @@ class StackProvider:
                 running=True,
                 leaving=machine.name in surplus_machines,
                 identity=machine.identity,
+                recreated=machine.recreated,
             )
             for machine in sorted(outputs.machines, key=lambda machine: machine.name)
         )

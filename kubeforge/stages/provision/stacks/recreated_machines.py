@@ -35,6 +35,19 @@ def with_generations(
     return msgspec.structs.replace(outputs, machines=machines)
 
 
+def with_recreated_flags(
+    old_outputs: cloud.CloudOutputs | None, outputs: cloud.CloudOutputs
+) -> cloud.CloudOutputs:
+    """Mark the machines whose `identity` has changed, now or in a run that failed before it cleaned up."""
+    old_machines = {machine.name: machine for machine in old_outputs.machines} if old_outputs else {}
+    machines = []
+    for machine in outputs.machines:
+        old = old_machines.get(machine.name, machine)
+        recreated = old.recreated or old.identity != machine.identity
+        machines.append(msgspec.structs.replace(machine, recreated=recreated))
+    return msgspec.structs.replace(outputs, machines=tuple(machines))
+
+
 def _with_generation(old: cloud.CloudMachine, new: cloud.CloudMachine) -> cloud.CloudMachine:
     # An unknown ID proves nothing, and taking a running machine for a new one would revoke its credentials.
     instance_id = new.instance_id or old.instance_id

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import datetime
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from kubeforge.inventory import clouds
+from kubeforge import errors, progress
+from kubeforge.inventory import clouds, load
+from kubeforge.operations.membership import credentials
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import provider
+from kubeforge.state import local as states
+from kubeforge.workflows import pipeline, preparation
 from tests.unit.kubeforge.stages.provision.stacks.fake_stack import Stack, ignore_progress, stack_provider
 from tests.unit.kubeforge.stages.provision.stacks.fake_stack import stack as stack
 
@@ -64,3 +70,35 @@ def test_only_a_recreated_vm_loses_its_identity_host_key_and_membership(
     assert {machine.name for machine in outputs.machines if machine.joined} == {"cp1", "cp2", "cp3"} - lost
     cluster.ensure((), ignore_progress)
     assert identities(cluster) == after
+
+
+def test_old_node_is_deleted_and_revoked_once_although_the_first_up_failed(
+    tmp_path: Path, stack: Stack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "inventory.yml"
+    cloud = {"region": "europe-west3", "project": "mine", "pools": [{"name": "work", "count": 2}]}
+    path.write_text(json.dumps({"all": {"vars": {"kubeforge": {"provider": "gcp", "cloud": cloud}}}}))
+    state = states.ClusterState.for_inventory(path, load.load(path).settings.name)
+    now = datetime.datetime.now(datetime.UTC)
+    context = pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now)
+    revoked: list[str] = []
+    deleted: list[str] = []
+    monkeypatch.setattr(credentials, "revoke", lambda _, __, names, force: revoked.extend(names) or [])
+    monkeypatch.setattr(drain, "delete_nodes", lambda _, names: deleted.extend(names))
+
+    def up(*, can_log_in: bool = True) -> None:
+        def log_in(arguments: Any, machine: str) -> None:
+            if not can_log_in:
+                raise interface.ProvisionError("SSH login failed")
+
+        monkeypatch.setattr(provider, "wait_for_login", log_in)
+        preparation.provision_machines(context, pipeline.Outcome(inventory=load.load(path)))
+
+    up()
+    del stack.instance_ids["work-1"]
+    for _ in range(2):
+        with pytest.raises(errors.ProvisionFailed, match="SSH login failed"):
+            up(can_log_in=False)
+    up()
+    up()
+    assert revoked == deleted == ["work-1"]
