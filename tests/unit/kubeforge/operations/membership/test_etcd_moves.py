@@ -1,5 +1,7 @@
 """When and how a move restarts etcd from the data of one member."""
 
+import datetime
+
 import pytest
 
 from kubeforge import errors, progress
@@ -10,9 +12,9 @@ from kubeforge.stages.preflight import facts
 from kubeforge.state import local as states
 from kubeforge.workflows import address_changes
 from kubeforge.workflows.context import Context, Outcome
-from tests.unit.kubeforge.operations.membership.test_membership import inventory
-from tests.unit.kubeforge.operations.membership.test_recognition import NOW
+from tests.unit.kubeforge.operations.membership.inventories import inventory
 
+NOW = datetime.datetime.now(datetime.UTC)
 NAMES = ("c1", "c2", "c3")
 
 
