@@ -12,8 +12,8 @@ def choose(inventory: model.Inventory, *, predates_setting: bool) -> int:
     flag = str(settings.component_flags.get("cluster-dns", {}).get("port", ""))
     if port := int(flag) if flag.isdecimal() else settings.dns.port:
         return port
-    # Only kube-network applies a NetworkPolicy for port 53 to another port.
-    has_other_policy_engine = settings.network.plugin == "none" or (
-        network_plugins.needs_dns_pods(settings) and not inventory.prefers_dns_pods
-    )
+    # Only kube-network applies a NetworkPolicy for port 53 to another port. CoreDNS pods may not be in front.
+    coexisting_plugins = inventory.coexisting_values(network_plugins.SETTING).values()
+    plugins = {settings.network.plugin, *coexisting_plugins}
+    has_other_policy_engine = not plugins.isdisjoint(("none", "calico", "cilium"))
     return dns.STANDARD_PORT if predates_setting or has_other_policy_engine else dns.OWN_PORT

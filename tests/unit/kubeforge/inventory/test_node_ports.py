@@ -11,8 +11,10 @@ import yaml
 
 from control_plane.cloud_controller_manager.providers.metal import config as metal_config
 from kubeforge import errors
+from kubeforge.config import network_plugins
 from kubeforge.inventory import dns_port, load, model
 from kubeforge.inventory.features import table as features
+from kubeforge.operations.migration import interface, schedule
 from kubeforge.stages.converge import variables
 from kubeforge.stages.preflight import facts, port_conflicts
 from kubeforge.state import identity
@@ -42,12 +44,26 @@ def conflicts(inventory: model.Inventory, output: str) -> list[str]:
         pytest.param({"dns": {"port": 53}}, False, 53, id="moved-back"),
         pytest.param({"component_flags": {"cluster-dns": {"port": "1053"}}}, True, 1053, id="flag"),
         pytest.param({"network": {"plugin": "none"}}, False, 53, id="unknown-plugin"),
+        # A cluster that was created without CoreDNS pods does not get them, and the inventory cannot tell.
+        pytest.param({"network": {"plugin": "calico"}}, False, 53, id="calico"),
     ],
 )
 def test_dns_leaves_port_53_only_where_that_is_safe(
     tmp_path: Path, settings, is_old: bool, port: int
 ) -> None:
     assert dns_port.choose(inventory_with(tmp_path, **settings), predates_setting=is_old) == port
+
+
+@pytest.mark.parametrize(("old", "new"), [("calico", "kubeforge"), ("kubeforge", "calico")])
+def test_dns_is_on_port_53_while_any_node_may_run_calico(tmp_path: Path, old: str, new: str) -> None:
+    wanted = inventory_with(tmp_path, network={"plugin": new}, dns={"provider": "kubeforge"})
+    name = network_plugins.SETTING
+    change = interface.Change(kind=name, old={name: old}, new={name: new})
+    ports = [
+        dns_port.choose(step.inventory(wanted), predates_setting=False)
+        for step in schedule.all_steps([change], wanted)
+    ]
+    assert ports == [53, 53, 53, 53 if new == "calico" else 10253]
 
 
 def test_upgrade_keeps_the_dns_port_that_a_cluster_was_created_with(tmp_path: Path) -> None:
