@@ -91,6 +91,14 @@ def adopt(
             "--keep-upstream needs --plan with HOST or --output; --upstream-path needs --keep-upstream",
             hint="start with: kubeforge adopt --plan --keep-upstream USER@HOST",
         )
+    if plan or undo or finish:
+        mode = "--plan" if plan else "--undo" if undo else "--finish"
+        is_unused = {
+            "--yes": yes and plan,
+            "--accept-destructive": accept_destructive,
+            "--skip-rehearsal": skip_rehearsal and not plan,
+        }
+        common.print_warnings(f"{name} has no effect with {mode}" for name in is_unused if is_unused[name])
     if plan:
         source = _parse_host(host, key) if host else common.open_cluster(inventory)[0]
         _show_adoption_plan(

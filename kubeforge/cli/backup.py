@@ -99,8 +99,10 @@ def backup(
 ) -> None:
     """Back up all objects of the running cluster to a file. If KUBEFORGE_PASSPHRASE is set, the file also
     contains the encryption keys of Secrets."""
-    if verify + show + fetching > 1 or (file and (show or fetching)):
-        raise errors.UsageError("use only one of --verify, --list and --fetch; only --verify takes a FILE")
+    if verify + show + fetching > 1:
+        raise errors.UsageError("use only one of --verify, --list and --fetch")
+    if file and (show or fetching):
+        common.print_warnings([f"{file} is ignored, because --list and --fetch take no FILE"])
     if verify:
         _verify_backup(file, inventory)
         return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import shlex
 import signal
@@ -24,10 +25,13 @@ _NOT_FOUND = 127
 _COMMAND = "a COMMAND"
 #: The options that start no cluster for the user, with the others that they use.
 _ONLY_WITH = {"--stop": ("--port",), "--check": ("--output", "--flag", _COMMAND), "--assets": ()}
+_REPLACES = {"--nodes-file": ("--nodes", "--node-capacity", "--node-labels", "--node-taints", "--node-zones")}
+#: Ignoring one of these would skip an action, or change the result of --check.
 _NOT_WITH = {
-    "--background": (_COMMAND,),
+    "--stop": ("--check", "--assets", _COMMAND),
+    "--check": ("--assets", "--apply", "--restore"),
+    "--assets": (_COMMAND,),
     "--faults": ("--accidents",),
-    "--nodes-file": ("--nodes", "--node-capacity", "--node-labels", "--node-taints", "--node-zones"),
 }
 _Texts = list[str] | None
 _Paths = list[Path] | None
@@ -168,7 +172,7 @@ def dev(
         "--flag": flag,
         _COMMAND: command,
     }
-    _reject_ignored_options([name for name, value in given.items() if value])
+    _check_combinations([name for name, value in given.items() if value])
     component_flags = [f"--{text.removeprefix('--')}" for text in flag or ()]
     if stop:
         return _stop_background_cluster(port)
@@ -202,6 +206,8 @@ def dev(
         ),
     )
     if stay:
+        if command:
+            raise typer.BadParameter("--background cannot be combined with a COMMAND")
         cluster = background.start(options, background.default_clusters_dir())
         _print_access(cluster.ready.server, cluster.ready.kubeconfig)
         console.print("Stop it with: kubeforge dev --stop", soft_wrap=True)
@@ -222,20 +228,22 @@ def dev(
     raise errors.DevError("the cluster was stopped by another process")
 
 
-def _reject_ignored_options(given: list[str]) -> None:
-    """Raises: typer.BadParameter if one of the options would have no effect."""
-    for option in given:
-        for other in given:
-            is_unused = option in _ONLY_WITH and other not in (option, *_ONLY_WITH[option])
-            if is_unused or other in _NOT_WITH.get(option, ()):
-                hint = (
-                    "; list those manifests after --check too"
-                    if (option, other) == ("--check", "--apply")
-                    else ""
-                )
-                raise typer.BadParameter(f"{option} cannot be combined with {other}{hint}")
+def _check_combinations(given: list[str]) -> None:
+    """Warn about options that have no effect. Raises: typer.BadParameter if two options conflict."""
+    pairs = list(itertools.permutations(given, 2))
+    for option, other in pairs:
+        if other in _NOT_WITH.get(option, ()):
+            hint = "; list those manifests after --check too" if other == "--apply" else ""
+            raise typer.BadParameter(f"{option} cannot be combined with {other}{hint}")
+    reasons = {
+        other: f"with {option}"
+        for option, other in pairs
+        if other in _REPLACES.get(option, ()) or (option in _ONLY_WITH and other not in _ONLY_WITH[option])
+    }
     if "--output" in given and "--check" not in given:
-        raise typer.BadParameter("--output requires --check")
+        reasons["--output"] = "without --check"
+    for option, reason in reasons.items():
+        stderr.print(f"warning: {option} has no effect {reason}", markup=False, soft_wrap=True)
 
 
 def _check_manifests(paths: list[Path], report_format: model.Format, flags: list[str]) -> int:

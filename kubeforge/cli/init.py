@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors, resources
-from kubeforge.cli import common, init_from, upstream_options
+from kubeforge.cli import common, init_from, inventories, upstream_options
 from kubeforge.config import providers, upstream
 from kubeforge.inventory import this_computer
 
@@ -85,6 +85,8 @@ def init(
         ),
     ] = "",
     upstream_path: upstream_options.PathOption = None,
+    vault_password_file: inventories.VaultPasswordFileOption = None,
+    ask_vault_pass: inventories.AskVaultPassOption = False,
 ) -> None:
     """Write a commented inventory for your machines, VMs or a cloud, or convert another installer's file."""
     if provider and provider not in _PROVIDERS:
@@ -103,8 +105,13 @@ def init(
     if origin:
         if provider:
             common.print_warnings(["--provider has no effect with --from, which keeps the existing machines"])
-        init_from.write(origin, file, output or Path("inventory.yml"), force=force, corefile=corefile)
+        sources = inventories.sources_from_options(
+            [file] if file else [], vault_password_file, ask_vault_pass or None
+        )
+        init_from.write(origin, sources, output or Path("inventory.yml"), force=force, corefile=corefile)
         return
+    if vault_password_file or ask_vault_pass:
+        common.print_warnings(["the vault options have no effect without --from"])
     target = output or file or Path("inventory.yml")
     if file and file != target:
         common.print_warnings(

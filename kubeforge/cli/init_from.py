@@ -53,19 +53,22 @@ def plan_command(target: Path) -> str:
     return f"kubeforge plan -i {shlex.quote(str(target))}"
 
 
-def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile: Path | None = None) -> None:
-    """Convert `source`, and report unsupported settings and the remaining manual steps.
+def write(
+    kind: str, sources: model.Sources, target: Path, *, force: bool, corefile: Path | None = None
+) -> None:
+    """Convert the file of `sources`, and report unsupported settings and the remaining manual steps.
 
     Raises: errors.ConfigError if the source cannot be read or the target cannot be written.
     """
     if kind not in conversion.KINDS:
         raise errors.ConfigError([f"--from {kind}: {decode.did_you_mean(kind, conversion.KINDS)}"])
-    if source is None:
+    if not sources.paths:
         raise errors.ConfigError(
             [f"--from {kind} needs the file to convert"], hint=f"run: kubeforge init --from {kind} FILE"
         )
     refuse_to_overwrite(target, force=force)
-    result = conversion.import_installer_file(kind, model.Sources(paths=(str(source),)))
+    source = Path(sources.paths[0])
+    result = conversion.import_installer_file(kind, sources)
     if corefile is not None:
         conversion.add_corefile(corefile, result)
     result.settings.setdefault("backup", {"schedule": _NIGHTLY})

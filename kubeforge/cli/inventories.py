@@ -17,6 +17,22 @@ from kubeforge import errors
 from kubeforge.inventory import model
 
 DEFAULTS = ("inventory.yml", "inventory.yaml", "inventories/local.yml")
+VaultPasswordFileOption = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--vault-password-file",
+        "--vault-pass-file",
+        metavar="FILE",
+        help="A file that contains the Ansible vault password, or a program that prints it.",
+        show_default=False,
+    ),
+]
+AskVaultPassOption = Annotated[
+    bool,
+    typer.Option(
+        "--ask-vault-pass", "--ask-vault-password", "-J", help="Prompt for the Ansible vault password."
+    ),
+]
 _OPTIONS: dict[str, tuple[Any, Any]] = {
     "inventory": (
         Annotated[
@@ -35,31 +51,8 @@ _OPTIONS: dict[str, tuple[Any, Any]] = {
         ],
         None,
     ),
-    "vault_password_file": (
-        Annotated[
-            list[Path] | None,
-            typer.Option(
-                "--vault-password-file",
-                "--vault-pass-file",
-                metavar="FILE",
-                help="A file that contains the Ansible vault password, or a program that prints it.",
-                show_default=False,
-            ),
-        ],
-        None,
-    ),
-    "ask_vault_pass": (
-        Annotated[
-            bool,
-            typer.Option(
-                "--ask-vault-pass",
-                "--ask-vault-password",
-                "-J",
-                help="Prompt for the Ansible vault password.",
-            ),
-        ],
-        False,
-    ),
+    "vault_password_file": (VaultPasswordFileOption, None),
+    "ask_vault_pass": (AskVaultPassOption, False),
     "ask_become_pass": (
         Annotated[
             bool,

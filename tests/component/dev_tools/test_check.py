@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
@@ -393,11 +392,10 @@ def test_check_passes_flags_to_its_api_server(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "arguments",
     [
-        *("--check x --apply y", "--check x --nodes 3", "--check x --background", "--check x --assets"),
-        *("--stop --check x", "--stop --data x", "--stop -- ls", "--assets --port 1", "--output json"),
-        *("--faults x --accidents y", "--nodes-file x --nodes 3", "--nodes-file x --node-zones a"),
+        *("--check x --apply y", "--check x --restore y", "--check x --assets", "--assets -- ls"),
+        *("--stop --check x", "--stop -- ls", "--faults x --accidents y", "--background -- ls"),
     ],
 )
-def test_options_that_would_be_ignored_are_rejected(arguments: str, capsys) -> None:
+def test_conflicting_options_are_rejected(arguments: str, capsys) -> None:
     assert main.run(["dev", *arguments.split()]) == 64
-    assert re.search("cannot be combined|requires --check", capsys.readouterr().err)
+    assert "cannot be combined" in capsys.readouterr().err
