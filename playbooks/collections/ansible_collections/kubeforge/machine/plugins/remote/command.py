@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import pwd
 import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, NamedTuple
 
 UNITS = "/etc/systemd/system"
@@ -63,6 +65,25 @@ def read_unit_command(name: str) -> Command:
             return parse(file.read())
     except FileNotFoundError:
         return parse("")
+
+
+@contextmanager
+def with_credentials(name: str, argv: list[str]) -> Iterator[tuple[list[str], list[int]]]:
+    """Yield arguments that name copies of the unit's LoadCredential files, and the descriptors to pass on.
+
+    systemd's own copies belong to the running process, so they can be outdated or missing.
+    """
+    descriptors = []
+    with ExitStack() as files:
+        with suppress(FileNotFoundError), open(f"{UNITS}/{name}.service", encoding="utf-8") as unit:
+            for key, source in re.findall(r"^LoadCredential=(.+?):(.+)$", unit.read(), re.MULTILINE):
+                copy = files.enter_context(open(os.memfd_create(key), "wb", buffering=0))
+                with open(source, "rb") as original:
+                    copy.write(original.read())
+                descriptors.append(copy.fileno())
+                path = f"/run/credentials/{name}.service/{key}"
+                argv = [word.replace(path, f"/proc/self/fd/{copy.fileno()}") for word in argv]
+        yield argv, descriptors
 
 
 # Names from earlier releases.

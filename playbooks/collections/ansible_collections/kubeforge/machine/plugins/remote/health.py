@@ -65,14 +65,16 @@ def validate_service_config(name: str) -> None:
     else:
         return
     try:
-        process = subprocess.run(
-            argv,
-            capture_output=True,
-            errors="replace",
-            check=False,
-            timeout=DEADLINE,
-            **unit_command.options(),
-        )
+        with command.with_credentials(name, argv) as (argv, descriptors):
+            process = subprocess.run(
+                argv,
+                capture_output=True,
+                errors="replace",
+                check=False,
+                timeout=DEADLINE,
+                pass_fds=descriptors,
+                **unit_command.options(),
+            )
     except subprocess.TimeoutExpired:
         raise Failure(f"{name} did not validate its new configuration within {DEADLINE:.0f} s") from None
     if process.returncode:
