@@ -13,7 +13,7 @@ from tests.e2e.cluster import Cluster, copy_inventory
 from tests.e2e.years import aged_cluster
 
 _INVENTORIES = {"single": "single.yml", "ha": "local.yml"}
-_CA_SECONDS = {"single.yml": 300, "local.yml": 480}
+_CA_SECONDS = 300
 _FIRST, _LAST = ("test_time",), ("test_addresses", "test_new_machines")
 
 
@@ -37,7 +37,7 @@ def aged(request, tmp_path_factory):
     if "workers" in groups:
         groups["workers"]["hosts"] = dict(list(groups["workers"]["hosts"].items())[:1])
     if any("cas_have_expired" in item.name for item in request.session.items):
-        lifetime = f"{_CA_SECONDS[request.param]}s"
+        lifetime = f"{_CA_SECONDS}s"
         settings["pki"] = {"ca_lifetime": lifetime, "leaf_lifetime": lifetime, "renew_before": "30s"}
     kept = os.environ.get("YEARS_DIRECTORY")
     directory = Path(kept) if kept else tmp_path_factory.mktemp("years")
