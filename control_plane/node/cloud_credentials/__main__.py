@@ -10,12 +10,16 @@ from __future__ import annotations
 import json
 import sys
 
+from control_plane import GIT_VERSION
 from control_plane.node.cloud_credentials import registries
 
 _NAME = "cloud-credential-provider"
 
 
 def main() -> int:
+    if sys.argv[1:] == ["--version"]:
+        print(f"Kubernetes {GIT_VERSION}")
+        return 0
     try:
         (cloud,) = sys.argv[1:]
         log_in = registries.BY_CLOUD[cloud]
