@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import yaml
+from pip._internal.models.index import PyPI
 
 from kubeforge.config import schema, software
 from kubeforge.stages.bundle import cache, pip_settings
@@ -88,9 +89,9 @@ class Server:
 def bare_server(directory: Path, name: str, hosts: Mapping[str, int]) -> Iterator[Server]:
     prefix = free_network_prefix()
     subnet, addresses = f"{prefix}.0/24", {host: f"{prefix}.{number}" for host, number in hosts.items()}
-    index = pip_settings.read(os.environ).get("index-url", "https://pypi.org/simple")
+    index = pip_settings.read(os.environ).get("index-url", PyPI.simple_url)
     index_hosts = [str(urllib.parse.urlsplit(index).hostname)]
-    index_hosts += ["files.pythonhosted.org"] if index_hosts == ["pypi.org"] else []
+    index_hosts += [PyPI.file_storage_domain] if index_hosts == [PyPI.netloc] else []
     with machines.provision_servers(directory, name, subnet, addresses, "bare", mirror=True) as servers:
         release = os.environ.get("E2E_RELEASE") or "bookworm"
         egress.restrict_egress(name, subnet, mirror_for=release, hosts=index_hosts)
