@@ -162,8 +162,8 @@ def test_up_stops_when_datastore_is_lost(cluster: Cluster, loss: str) -> None:
     else:
         cluster.on("node1", "systemctl stop kube-apiserver; rm /var/lib/kube-apiserver/state.db*")
     if loss == "restarted":
-        cluster.on("node1", "systemctl start kube-apiserver")
-        eventually(lambda: not cluster.try_kubectl("get", "--raw=/readyz").returncode, what="the API server")
+        cluster.on("node1", "systemctl start kube-apiserver", expect=1)
+        assert "The datastore of node1 is empty" in cluster.kubeforge("status", expect=8).stdout
     for command in ("plan", "up"):
         stopped = cluster.kubeforge(command, seconds=300, expect=errors.StateError.exit_code)
         assert f"the datastore of cluster {_NAME} is gone" in stopped.stderr
