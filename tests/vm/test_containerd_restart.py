@@ -23,5 +23,5 @@ def test_restarting_containerd_keeps_all_containers(tmp_path):
         print(server.run_shell("containerd --version; stat -fc %T /sys/fs/cgroup"))
         containers = server.run_shell(_RUNNING)
         assert len(containers.splitlines()) == 8
-        restart = "systemctl daemon-reload; systemctl restart containerd"
+        restart = "systemctl daemon-reload; systemctl reset-failed; systemctl restart containerd"
         assert server.run_shell(f"for n in 1 2 3 4 5; do {restart}; done; {_RUNNING}") == containers
