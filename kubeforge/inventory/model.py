@@ -225,7 +225,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def has_service_addresses(self) -> bool:
-        """Whether each LoadBalancer Service, and so each Gateway, can get an address of its own."""
+        """Whether each LoadBalancer Service, and so each Gateway, can get a dedicated address."""
         return bool(self.cloud_provider) and not self.settings.metal_load_balancer.node_addresses
 
     @property

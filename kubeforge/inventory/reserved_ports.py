@@ -53,7 +53,7 @@ def _ports_with_purposes(inventory: model.Inventory, dns_port: int) -> Iterator[
     for protocol in ("tcp", "udp"):
         yield f"{protocol} {inventory.settings.node_port_range}", "NodePorts"
     for feature in features.FEATURES:
-        # A node-local DNS cache has an address of its own.
+        # A node-local DNS cache has a dedicated address.
         if feature.name == "node-local-dns" or not any(
             feature.runs(inventory, machine) for machine in inventory.cluster
         ):

@@ -54,7 +54,7 @@ def detect_loss_from_facts(
         if found_state is datastore_state.State.CORRUPT:
             return f"{datastore_state.SQLITE_FILE} on {name} is corrupt"
     refusing = [name for name, found in states_by_machine.items() if found is datastore_state.State.EMPTY]
-    # A single API server can also have asked an etcd member that started a cluster of its own.
+    # A single API server can also have asked an etcd member that started a separate cluster.
     if refusing and _count_role_bindings(state) in (None, 0):
         return f"the API server on {', '.join(refusing)} has found it empty"
     holders = _previous_datastore_machines(inventory, state)

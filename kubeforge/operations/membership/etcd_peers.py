@@ -109,7 +109,7 @@ class Peers:
 
     def _require_most_of_the_data(self) -> None:
         if len(self._holders) < self._majority:
-            # The absent members may have newer data, or a quorum of their own.
+            # The absent members may have newer data, or a separate quorum.
             raise errors.VerifyError(
                 f"etcd has no quorum, because the inventory has only {len(self._holders)} of its "
                 f"{self._size} members with their data",

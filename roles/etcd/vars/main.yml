@@ -55,7 +55,7 @@ __etcd_unit:
     - Environment=ETCD_LOGGER=zap
     # Tells a member without data who its peers are, and whether to start a new cluster or join an existing one.
     - "EnvironmentFile=-{{ etcd_data_dir }}/start.env"
-    # Without that file, a member that has lost its data refuses to start, instead of starting an empty cluster of its own.
+    # Without that file, a member that has lost its data refuses to start, instead of starting a separate, empty cluster.
     - "{{ '' if 'initial-cluster-state' in etcd_extra_flags else 'Environment=ETCD_INITIAL_CLUSTER_STATE=existing' }}"
     - "ExecStartPost=-/bin/rm -f {{ etcd_data_dir }}/start.env"
     - Environment=ETCD_UNSUPPORTED_ARCH={{ etcd_unsupported_arch }}
