@@ -1,7 +1,8 @@
 """Cordons and drains nodes before their machines are removed, and then deletes the Nodes.
 
 Blocked evictions are retried until the deadline. DaemonSet pods and static pods are left to stop with
-the machine. Pods on an unreachable node are evicted without waiting for them to terminate.
+the machine, and so are replacements that return to it because they tolerate the cordon or name the node.
+Pods on an unreachable node are evicted without waiting for them to terminate.
 
 Source: kubectl drain's rules.
 """
@@ -100,6 +101,10 @@ class Drainer:
         self._report_progress = progress
         self._is_control_plane = control_plane
         self.blocked_pods: dict[str, dict[str, str]] = {}
+        self._names: set[str] = set()
+        self._first_uids: dict[str, set[str]] = {}
+        self._evicted_workloads: set[eviction.Workload] = set()
+        self._staying_uids: set[str] = set()
 
     async def drain(self, api: rest.Client, names: Sequence[str], timeout: float = TIMEOUT_SECONDS) -> None:
         """Cordon all of `names`, then evict their pods and wait until those are gone.
@@ -123,6 +128,7 @@ class Drainer:
             await api.patch(NODES, name, {"spec": {"unschedulable": True}})
         # One loop serves all nodes, because a workload's last two pods can be on different ones.
         evictor = eviction.Evictor(api, await self._stranded_selector(api))
+        self._names = set(names)
         wait, pending_names = api_session.wait_for(api, timeout, POLL), list(map(meta.name_of, nodes))
         halfway = waiting.now() + timeout / 2
         while pending_names := [name for name in pending_names if await self._evict_pods(api, evictor, name)]:
@@ -148,21 +154,55 @@ class Drainer:
             pod for pod in pods if needs_eviction(pod) and not (is_unreachable and meta.is_deleting(pod))
         ]
         blocked_reasons = self.blocked_pods[node] = {}
+        first_uids = self._first_uids.setdefault(node, set(map(meta.uid_of, pods)))
+        returned_uids = {
+            uid
+            for pod in pods_left
+            if (uid := meta.uid_of(pod)) not in first_uids
+            and uid not in evictor.evicted_uids
+            and eviction.workload_of(pod) in self._evicted_workloads
+        }
+        replicas = await _list_replicas(
+            api, [pod for pod in pods_left if eviction.is_ready(pod) or meta.uid_of(pod) in returned_uids]
+        )
+        for pod in list(pods_left):
+            uid, workload = meta.uid_of(pod), eviction.workload_of(pod)
+            name, siblings = f"{meta.namespace_of(pod)}/{meta.name_of(pod)}", replicas.get(workload, [pod])
+            if uid in returned_uids and await self._may_stay(api, evictor, workload, siblings):
+                pods_left.remove(pod)
+                if uid not in self._staying_uids:
+                    self._staying_uids.add(uid)
+                    self._report_progress(
+                        node, f"{name} replaced an evicted pod despite the cordon, and stays"
+                    )
+                continue
+            if uid in evictor.evicted_uids:
+                reason = "it is still terminating"
+            elif not (reason := await evictor.evict(pod, siblings)):
+                self._evicted_workloads.add(workload)
+            if uid in returned_uids:
+                reason = (
+                    f"it returned to the node despite the cordon, and {workload} has no ready pod elsewhere"
+                )
+            if reason:
+                blocked_reasons[name] = reason
         if not pods_left:
             return False
-        replicas = await _list_replicas(api, [pod for pod in pods_left if eviction.is_ready(pod)])
-        for pod in pods_left:
-            if meta.uid_of(pod) in evictor.evicted_uids:
-                reason = "it is still terminating"
-            else:
-                reason = await evictor.evict(pod, replicas.get(eviction.workload_of(pod), [pod]))
-            if reason:
-                blocked_reasons[f"{meta.namespace_of(pod)}/{meta.name_of(pod)}"] = reason
         first_reason = next((f"; {name}: {reason}" for name, reason in blocked_reasons.items()), "")
         self._report_progress(
             node, f"draining, {len(pods_left)} pod{'' if len(pods_left) == 1 else 's'} left{first_reason}"
         )
         return True
+
+    async def _may_stay(
+        self, api: rest.Client, evictor: eviction.Evictor, workload: eviction.Workload, pods: Sequence[Object]
+    ) -> bool:
+        """Return whether a workload can lose its pods on the drained nodes, as it would by an eviction."""
+        elsewhere = [pod for pod in pods if pod["spec"].get("nodeName") not in self._names]
+        if evictor.allows_downtime or evictor.count_available(elsewhere):
+            return True
+        desired = await eviction.desired_pods(api, workload)
+        return (len(pods) if desired is None else desired) <= 1
 
     def _timeout_error(self, names: Sequence[str], timeout: float) -> errors.VerifyError:
         lines = [

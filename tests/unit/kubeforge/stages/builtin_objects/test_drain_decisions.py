@@ -236,6 +236,37 @@ def test_next_wave_lets_the_scheduler_place_the_pods_that_waited_for_the_last_on
     assert server.evicted == ["a"]
 
 
+@pytest.fixture
+def returning_pods(server, monkeypatch):
+    """Each evicted pod is replaced on its node at once, as when it tolerates the cordon or names the node."""
+
+    async def evict(resource, obj, namespace, *, name, subresource):
+        server.evicted.append(name)
+        pod = server.find(PODS, name, namespace)
+        server.remove(PODS, name, namespace)
+        server.store(PODS, pod | {"metadata": pod["metadata"] | {"name": f"{name}+", "uid": f"{name}+"}})
+
+    monkeypatch.setattr(server, "create", evict)
+
+
+@pytest.mark.parametrize(("nodes", "desired"), [({"a": "w1"}, 1), ({"a": "w1", "b": "w2"}, 2)])
+def test_drain_ends_although_a_replacement_returns_to_the_node(server, state, returning_pods, nodes, desired):
+    add_replicas(server, nodes, desired=desired)
+    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    assert server.evicted == ["a"]
+    assert "ns/a+ replaced an evicted pod despite the cordon, and stays" in server.progress
+
+
+def test_returning_replacements_do_not_stay_if_the_workload_has_no_other_ready_pod(
+    server, state, returning_pods
+):
+    add_replicas(server, {"a": "w1", "b": "w1"})
+    with pytest.raises(errors.VerifyError, match=r"ns/a\++: it returned to the node despite the cordon"):
+        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+    server.progress.clear()
+    drain.drain_nodes(SimpleNamespace(allows_downtime=True), state, ["w1"], server.report, timeout=10)
+
+
 def test_control_plane_node_is_drained_only_on_request(server, state):
     server.add_node("cp1", labels={"node-role.kubernetes.io/control-plane": ""})
     with pytest.raises(errors.VerifyError, match="cp1 is a control-plane machine"):
