@@ -1,3 +1,5 @@
+import subprocess
+import sys
 import threading
 from concurrent import futures
 
@@ -51,3 +53,17 @@ def test_ctrl_c_lets_running_calls_finish_and_starts_no_others(monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         fan_out.run(work, [1, 2, 3], limit=1)
     assert finished == [1]
+
+
+def test_threads_may_be_the_first_to_decode_a_type_together():
+    """Earlier versions of msgspec end the process with a segmentation fault."""
+    program = """
+import sys, threading, msgspec
+from kubeforge import fan_out
+sys.setswitchinterval(1e-6)
+for _ in range(300):
+    inner = msgspec.defstruct("Inner", [(name, "list[int]", None) for name in "abcde"])
+    outer, start = msgspec.defstruct("Outer", [("inner", inner)]), threading.Barrier(4)
+    fan_out.run(lambda _: (start.wait(60), msgspec.convert({"inner": {}}, outer)), range(4))
+"""
+    assert subprocess.run([sys.executable, "-c", program], timeout=120, check=False).returncode == 0
