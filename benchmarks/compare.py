@@ -18,7 +18,6 @@ import json
 import multiprocessing
 import os
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -26,19 +25,20 @@ import traceback
 from collections.abc import Iterator, Sequence
 from concurrent import futures
 from pathlib import Path
+from statistics import geometric_mean
 from typing import Any
 
 import measure
-from comparison import client
+from comparison import api, client
 from comparison.side import MEMORY, Failure, Side, format_measurement
 
 GROUPS = {
     name: importlib.import_module(f"comparison.{name}")
-    for name in ("api", "cold_lists", "controllers", "scheduling", "dns", "proxy", "kubelet")
+    for name in ("api", "writes", "controllers", "scheduling", "dns", "proxy", "kubelet")
 }
 PROGRAMS = {
     "api": ("etcd",),
-    "cold_lists": ("etcd",),
+    "writes": ("etcd",),
     "proxy": ("nft", "ip"),
     "kubelet": ("containerd", "runc", "ip"),
 }
@@ -141,11 +141,11 @@ def measure_groups(
 
 
 def render_table(results: Results) -> Iterator[str]:
-    """Yields the lines of a Markdown table: the CPU rows and their geometric mean, then the same for RSS."""
+    """Yields the lines of a Markdown table: the CPU rows and their geometric means, then the same for RSS."""
     yield "| Component | Operation | KubeForge | Peer | Ratio |"
     yield "| --- | --- | --- | --- | --- |"
     for resource in ("CPU", "memory"):
-        ratios = []
+        ratios: dict[str, list[float]] = {api.TITLE: [], "All": []}
         for group, module in GROUPS.items():
             for row, title in module.ROWS.items():
                 our_value, peer = (results[side_name].get(f"{group}/{row}") for side_name in SIDES)
@@ -154,12 +154,14 @@ def render_table(results: Results) -> Iterator[str]:
                 cells = [format_measurement(row, value) if value else "-" for value in (our_value, peer)]
                 ratio = "-"
                 if our_value and peer:
-                    ratios.append(our_value / peer)
+                    for component in ratios.keys() & {module.TITLE, "All"}:
+                        ratios[component].append(our_value / peer)
                     ratio = f"**{our_value / peer:.2f}**" if our_value > peer else f"{our_value / peer:.2f}"
                 yield f"| {' | '.join((module.TITLE, title, *cells, ratio))} |"
-        if ratios:
-            mean = statistics.geometric_mean(ratios)
-            yield f"| **All** | **Geometric mean of {len(ratios)} {resource} rows** | | | **{mean:.2f}** |"
+        for component, values in ratios.items():
+            if values:
+                title, mean = f"Geometric mean of {len(values)} {resource} rows", geometric_mean(values)
+                yield f"| **{component}** | **{title}** | | | **{mean:.2f}** |"
 
 
 def initial_results(options: argparse.Namespace) -> Results:

@@ -3,7 +3,7 @@
     python benchmarks/saturation.py --peers /opt/upstream/bin [--cores 0,1] [--clients 16 64 128]
 
 The servers run in turn on the same cores, each on a new etcd with 1,000 pods. Of ten requests, three patch a
-pod, one creates a ConfigMap, five get a pod, and one lists a ReplicaSet's 20 pods. Ten watchers receive every
+pod, one creates a ConfigMap, five get a pod, and one lists 20 pods by their label. Ten watchers receive every
 change of a pod. Reads use protobuf, and come from the watch cache. etcd and the client are not pinned, so on
 a small machine they compete with the server. Run it on an otherwise idle machine.
 """
@@ -41,7 +41,7 @@ def mixed_load_requests(pods: Sequence[dataset.Object], count: int, marker: str)
             body = {"metadata": {"generateName": "load-"}, "data": {"value": "x" * 500}}
             yield write("POST", f"{collection.removesuffix('pods')}configmaps", body)
         elif step == 9:
-            selector = f"pod-template-hash%3D{pod['metadata']['labels']['pod-template-hash']}"
+            selector = f"{dataset.PRODUCT_LABEL}%3D{pod['metadata']['labels'][dataset.PRODUCT_LABEL]}"
             yield get(f"{collection}?resourceVersion=0&labelSelector={selector}", PROTOBUF)
         else:
             yield get(f"{api.path_of(pod)}?resourceVersion=0", PROTOBUF)
@@ -58,6 +58,7 @@ def measure_server(command: list[str], workers: int, options: argparse.Namespace
         dataset.load(server.admin.post, dataset.Dataset().namespaces())
         with client.job_sender(server) as send:
             send(Job(api.create_requests(pods)))
+            send(Job(api.status_patches(pods)))
             for turn, clients in enumerate([options.clients[0], *options.clients]):
                 marker = f"turn-{turn}-"
                 # The first turn only warms the server up.

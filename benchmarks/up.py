@@ -1,13 +1,13 @@
 """Times of `kubeforge up` and `plan` on local machines, with the CPU time of the admin host.
 
-    python benchmarks/up.py --machines 6 50 [--source ../previous]
-    python benchmarks/up.py --machines 1 6 --peers /opt/upstream/bin [--source ../previous]
+    python benchmarks/up.py --machines 6 50
+    python benchmarks/up.py --machines 1 6 --peers /opt/upstream/bin
     python benchmarks/up.py [-i inventories/local.yml] [--again 3] [--down] [--keep]
 
 The rows are the first `up`, `up` and `plan` with nothing to change (medians of `--again` runs), and one
 kubelet setting on all workers. `--machines` generates clusters with one control-plane machine. With two
-sizes, the admin host's CPU time is also projected linearly to 1,000 machines. `--source` measures another
-checkout as well, as a baseline. An untimed installation on one machine first fills each checkout's caches.
+sizes, the admin host's CPU time is also projected linearly to 1,000 machines. An untimed installation on one
+machine first fills the caches. To check a change, `--source` measures another checkout as well.
 
 `--peers` compares KubeForge with kubeadm instead: the time until a new cluster works, and each machine's idle
 memory and CPU. `installers/__init__.py` describes the method.

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import argparse
 import base64
+import contextlib
 import json
 import os
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import apiserver
@@ -18,7 +19,7 @@ import measure
 import private_server
 
 from comparison import client
-from comparison.client import APPLY, JSON, MERGE, PROTOBUF, Job, Request, get, write
+from comparison.client import APPLY, JSON, MERGE, PROTOBUF, STRATEGIC, Job, Request, get, write
 from comparison.side import Side, cpu_seconds
 from control_plane.api import protobuf
 from tests.component.apiserver.running_server import RunningServer
@@ -31,12 +32,12 @@ ROWS = {
     "tls": "New TLS connection",
     "pods-create-json": "Create a pod, JSON",
     "pods-create-protobuf": "Create a pod, protobuf",
-    "pods-status": "Merge patch of a pod's status",
+    "pods-status": "Strategic merge patch of a pod's status",
+    "pods-list-metadata-first": "List 10,000 pods, metadata only, protobuf, first time",
     "pods-list-protobuf-first": "List 10,000 pods, protobuf, first time",
     "pods-list-protobuf-repeated": "List 10,000 pods, protobuf, repeated",
     "pods-informer": "Start an informer on 10,000 pods, protobuf",
     "pods-list-json": "List 10,000 pods, JSON",
-    "pods-list-metadata": "List 10,000 pods, metadata only, protobuf",
     "pods-table": "Table of 10,000 pods",
     "pods-list-yaml": "List 200 pods, YAML",
     "pods-get-json": "Get a pod, JSON",
@@ -61,6 +62,18 @@ GROUP = "bench"
 
 
 def run(side: Side, directory: Path) -> None:
+    with measured_server(side, directory) as (server, send):
+        steps = Steps(side, server, send)
+        for step in (steps.tls, steps.apply, steps.pods, steps.secrets, steps.crds):
+            if side.has_selected_rows(step.__name__, "memory-loaded"):
+                side.settle()
+                step()
+        side.record_memory("memory-loaded")
+
+
+@contextlib.contextmanager
+def measured_server(side: Side, directory: Path) -> Iterator[tuple[RunningServer, client.Send]]:
+    """Runs the side's API server with the data set's namespaces, and yields it with a client."""
     options = argparse.Namespace(start="etcd", workers=0, program=shlex.join(side.command))
     with private_server.start_server(options, **_server_flags(directory)) as (server, _):
         side.pid = server.process.pid
@@ -75,12 +88,7 @@ def run(side: Side, directory: Path) -> None:
         }
         dataset.load(server.admin.post, [binding], dataset.Dataset().namespaces())
         with client.job_sender(server, GROUP) as send:
-            steps = Steps(side, server, send)
-            for step in (steps.tls, steps.apply, steps.pods, steps.secrets, steps.crds):
-                if side.has_selected_rows(step.__name__, "memory-loaded"):
-                    side.settle()
-                    step()
-        side.record_memory("memory-loaded")
+            yield server, send
 
 
 def _server_flags(directory: Path) -> dict[str, str]:
@@ -118,7 +126,7 @@ def create_requests(items: Iterable[dataset.Object], media: str = JSON) -> list[
 
 def status_patches(pods: Iterable[dataset.Object]) -> list[Request]:
     return [
-        write("PATCH", f"{path_of(pod)}/status?fieldManager=kubelet", {"status": pod["status"]}, MERGE)
+        write("PATCH", f"{path_of(pod)}/status?fieldManager=kubelet", {"status": pod["status"]}, STRATEGIC)
         for pod in pods
     ]
 
@@ -150,19 +158,20 @@ class Steps:
         half = len(pods) // 2
         self._send_and_measure("pods-create-json", create_requests(pods[:half]))
         self._send_and_measure("pods-create-protobuf", create_requests(pods[half:], PROTOBUF))
-        self._send_and_measure("pods-status", status_patches(pods[::5]))
+        self._send_and_measure("pods-status", status_patches(pods))
         self.side.settle()
         # Without this parameter, upstream reads from etcd unless etcd is recent, which costs it much more.
         cached = f"{PODS}?resourceVersion=0"
+        # The patches have replaced every pod, so neither server has one in protobuf yet.
+        self._measure_repeated_request("pods-list-metadata-first", get(cached, METADATA), 1)
         if self.side.has_selected_rows("pods-list-protobuf", "pods-informer"):
             self._send_and_measure("pods-list-protobuf-first", [get(cached, PROTOBUF)])
         self._measure_repeated_request("pods-list-protobuf-repeated", get(cached, PROTOBUF), 5)
         self._read_like_informer()
         self._measure_repeated_request("pods-list-json", get(cached), 3)
-        self._measure_repeated_request("pods-list-metadata", get(cached, METADATA), 3)
         self._measure_repeated_request("pods-table", get(cached, TABLE), 3)
-        apps = ",".join(sorted({pod["metadata"]["labels"]["pod-template-hash"] for pod in pods[:200]}))
-        selected = f"{cached}&labelSelector=pod-template-hash+in+({apps})"
+        products = ",".join(sorted({pod["metadata"]["labels"][dataset.PRODUCT_LABEL] for pod in pods[:200]}))
+        selected = f"{cached}&labelSelector={dataset.PRODUCT_LABEL}+in+({products})"
         self._measure_repeated_request("pods-list-yaml", get(selected, "application/yaml"), 2)
         for name, media in (("json", JSON), ("protobuf", PROTOBUF)):
             if self.side.has_selected_rows(f"pods-get-{name}"):

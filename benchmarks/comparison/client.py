@@ -20,6 +20,7 @@ CLIENT_GO = measure.ROOT / ".cache/bin/client-go-load"
 JSON = "application/json"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
 MERGE = "application/merge-patch+json"
+STRATEGIC = "application/strategic-merge-patch+json"
 APPLY = "application/apply-patch+yaml"
 
 

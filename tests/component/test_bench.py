@@ -36,6 +36,15 @@ def test_benchmark_with_missing_peer_fails_but_keeps_other_results(tmp_path):
     assert json.loads(file.read_text())["ours"]["scheduling/bind"] > 0
 
 
+def test_benchmark_prints_the_mean_of_the_api_servers_rows(tmp_path):
+    file = tmp_path / "results.json"
+    ours = {"api/tls": 1, "writes/lease": 1, "dns/first": 1}
+    file.write_text(json.dumps({"ours": ours, "peer": {"api/tls": 2, "writes/lease": 8, "dns/first": 0.5}}))
+    result = run_benchmark_comparison("--rows=scheduling/bind", "--only=peer", f"--update={file}", env={})
+    assert "| **API server** | **Geometric mean of 2 CPU rows** | | | **0.25** |" in result.stdout
+    assert "| **All** | **Geometric mean of 3 CPU rows** | | | **0.50** |" in result.stdout
+
+
 def test_bench_rejects_unknown_row_name():
     result = run_benchmark_comparison("--rows", "api", "dsn")
     assert result.returncode == 2 and "No row matches 'dsn'" in result.stderr

@@ -1,8 +1,9 @@
 """A realistic data set for tests and benchmarks, generated from a seed.
 
-At scale 1 it has 50 MB of Helm release Secrets of up to 1 MB each, 10,000 pods with ``managedFields``, 200
-CRDs and a Service with 1,000 endpoints. The scale changes how many objects there are, never how large each
-one is. Every part has its own random stream, so a part is the same whether or not the others are generated.
+At scale 1 it has 50 MB of Helm release Secrets of up to 1 MB each, 10,000 pods that all differ and have
+``managedFields`` and a status, 200 CRDs and a Service with 1,000 endpoints. The scale changes how many
+objects there are, never how large each one is. Every part has its own random stream, so a part is the same
+whether or not the others are generated.
 
     data = Dataset(scale=0.1)
     for secret in data.helm_secrets(): ...
@@ -30,18 +31,19 @@ CRDS = 200
 ENDPOINTS = 1_000
 NAMESPACES = tuple(f"team-{index}" for index in range(10))
 SERVICE_NAME = "frontend"
+#: Twenty consecutive pods have the same value of this label, and the same namespace.
+PRODUCT_LABEL = "app.kubernetes.io/part-of"
 
-_PODS_PER_REPLICA_SET = 20
+_PODS_PER_PRODUCT = 20
 _PODS_PER_NODE = 50
 _ENDPOINTS_PER_SLICE = 100
-_TIME = "2026-01-15T08:30:00Z"
 _SUFFIX_LETTERS = "bcdfghjklmnpqrstvwxz2456789"
 _WORDS = (
     *("api", "auth", "billing", "cache", "cart", "catalog", "checkout", "config", "export", "gateway"),
     *("index", "ledger", "mail", "media", "metrics", "order", "payment", "profile", "queue", "report"),
     *("search", "session", "stock", "stream"),
 )
-_PLURALS = {"CustomResourceDefinition": "customresourcedefinitions", "EndpointSlice": "endpointslices"}
+_PLURALS = {"ValidatingAdmissionPolicy": "validatingadmissionpolicies"}
 #: The lists of a pod whose items ``managedFields`` names by a key.
 _LIST_KEYS = {
     "containers": ("name",),
@@ -90,22 +92,24 @@ class Dataset:
                 remaining -= length
                 yield _helm_secret(NAMESPACES[index % len(NAMESPACES)], release, revision, length, rng)
 
-    def pods(self) -> Iterator[Object]:
-        """Running pods of ReplicaSets. The API server drops ``status`` when it creates one."""
+    def pods(self, replicas: int = 1) -> Iterator[Object]:
+        """Running pods of ReplicaSets. The API server drops ``status`` when it creates one.
+
+        By default each pod has a template of its own, so that no cache can serve one pod from another.
+        """
         rng = self._seeded_random("pods")
         count = self._scaled_count(PODS)
         nodes = max(1, count // _PODS_PER_NODE)
-        for first in range(0, count, _PODS_PER_REPLICA_SET):
-            group = first // _PODS_PER_REPLICA_SET
-            app = f"{rng.choice(_WORDS)}-{group}"
+        for first in range(0, count, replicas):
+            app, product = f"{rng.choice(_WORDS)}-{first // replicas}", first // _PODS_PER_PRODUCT
             template_hash, owner_uid = _random_suffix(rng, 10), _uid(rng)
             template_seed = rng.getrandbits(32)
-            for index in range(first, min(first + _PODS_PER_REPLICA_SET, count)):
-                metadata = _pod_metadata(app, template_hash, owner_uid)
+            for index in range(first, min(first + replicas, count)):
+                metadata = _pod_metadata(app, f"product-{product}", template_hash, owner_uid)
                 metadata["name"] = f"{metadata['generateName']}{_random_suffix(rng, 3)}{index - first:02d}"
-                metadata["namespace"] = NAMESPACES[group % len(NAMESPACES)]
+                metadata["namespace"] = NAMESPACES[product % len(NAMESPACES)]
                 spec = _pod_spec(app, random.Random(template_seed))
-                yield _pod(metadata, spec, f"node-{index % nodes}", _pod_address(index), rng)
+                yield _pod(metadata, spec, index % nodes, _pod_address(index), rng)
 
     def crds(self) -> Iterator[Object]:
         """CRDs in groups of ten. One in twenty has a schema of several hundred kilobytes."""
@@ -184,6 +188,11 @@ def _uid(rng: random.Random) -> str:
     return str(uuid.UUID(int=rng.getrandbits(128), version=4))
 
 
+def _timestamp(rng: random.Random) -> str:
+    day, hour, minute, second = rng.randint(1, 28), rng.randrange(24), rng.randrange(60), rng.randrange(60)
+    return f"2026-01-{day:02d}T{hour:02d}:{minute:02d}:{second:02d}Z"
+
+
 def _pod_address(index: int) -> str:
     return str(ipaddress.ip_address("10.128.0.10") + index)
 
@@ -205,7 +214,7 @@ def _helm_secret(namespace: str, release: str, revision: int, length: int, rng: 
     }
 
 
-def _pod_metadata(app: str, template_hash: str, owner_uid: str) -> Object:
+def _pod_metadata(app: str, product: str, template_hash: str, owner_uid: str) -> Object:
     owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": f"{app}-{template_hash}"}
     return {
         "generateName": f"{app}-{template_hash}-",
@@ -213,6 +222,7 @@ def _pod_metadata(app: str, template_hash: str, owner_uid: str) -> Object:
             "app.kubernetes.io/name": app,
             "app.kubernetes.io/instance": f"{app}-production",
             "app.kubernetes.io/managed-by": "Helm",
+            PRODUCT_LABEL: product,
             "pod-template-hash": template_hash,
         },
         "annotations": {"prometheus.io/scrape": "true", "checksum/config": owner_uid.replace("-", "") * 2},
@@ -222,39 +232,53 @@ def _pod_metadata(app: str, template_hash: str, owner_uid: str) -> Object:
 
 
 def _pod_spec(app: str, rng: random.Random) -> Object:
+    def variable(word: str) -> Object:
+        if rng.random() < 0.2:
+            source = {"secretKeyRef": {"name": f"{app}-credentials", "key": word}}
+            return {"name": f"{word.upper()}_TOKEN", "valueFrom": source}
+        host = f"{word}-{rng.randrange(PODS)}.shop.svc.cluster.local"
+        return {"name": f"{word.upper()}_URL", "value": f"http://{host}:8080"}
+
     def container(name: str, port: int, variables: int) -> Object:
+        memory = 32 * rng.randint(1, 16)
+        requests = {"cpu": f"{10 * rng.randint(1, 50)}m", "memory": f"{memory}Mi"}
+        liveness_probe = {"tcpSocket": {"port": port}, "initialDelaySeconds": rng.randint(1, 60)}
         return {
             "name": name,
             "image": f"registry.example.com/shop/{name}:1.{rng.randrange(40)}.{rng.randrange(10)}",
-            "args": [f"--listen=:{port}", "--log-format=json"],
+            "args": [f"--listen=:{port}", "--log-format=json", f"--service={app}"],
             "ports": [{"name": f"http-{port}", "containerPort": port, "protocol": "TCP"}],
-            "env": [
-                {"name": f"{word.upper()}_URL", "value": f"http://{word}.shop.svc.cluster.local:8080"}
-                for word in rng.sample(_WORDS, variables)
-            ],
-            "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}, "limits": {"memory": "512Mi"}},
-            "volumeMounts": [{"name": "config", "mountPath": "/etc/app", "readOnly": True}],
-            "readinessProbe": {"httpGet": {"path": "/readyz", "port": port}, "periodSeconds": 10},
+            "env": [variable(word) for word in rng.sample(_WORDS, variables)],
+            "resources": {"requests": requests, "limits": {"memory": f"{memory + 400}Mi"}},
+            "volumeMounts": [{"name": "config", "mountPath": f"/etc/{app}", "readOnly": True}],
+            "readinessProbe": {
+                "httpGet": {"path": "/readyz", "port": port},
+                "periodSeconds": rng.randint(2, 30),
+            },
+            **({"livenessProbe": liveness_probe} if rng.random() < 0.5 else {}),
             "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
         }
 
     sidecars = [container("proxy", 15000, 2)] if rng.random() < 0.3 else []
     return {
         "serviceAccountName": "workload",
-        "securityContext": {"runAsNonRoot": True, "runAsUser": 65532},
+        "securityContext": {"runAsNonRoot": True, "runAsUser": rng.randint(1000, 65532)},
         "containers": [container(app, 8080, rng.randint(4, 12)), *sidecars],
         "volumes": [{"name": "config", "configMap": {"name": f"{app}-config"}}],
     }
 
 
-def _pod(metadata: Object, spec: Object, node: str, address: str, rng: random.Random) -> Object:
+def _pod(metadata: Object, spec: Object, node: int, address: str, rng: random.Random) -> Object:
     conditions = ("PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled")
+    time, node_address = _timestamp(rng), str(ipaddress.ip_address("10.0.0.10") + node)
     status = {
         "phase": "Running",
-        "conditions": [{"type": name, "status": "True", "lastTransitionTime": _TIME} for name in conditions],
+        "conditions": [{"type": name, "status": "True", "lastTransitionTime": time} for name in conditions],
+        "hostIP": node_address,
+        "hostIPs": [{"ip": node_address}],
         "podIP": address,
         "podIPs": [{"ip": address}],
-        "startTime": _TIME,
+        "startTime": time,
         "containerStatuses": [
             {
                 "name": container["name"],
@@ -264,31 +288,31 @@ def _pod(metadata: Object, spec: Object, node: str, address: str, rng: random.Ra
                 "ready": True,
                 "started": True,
                 "restartCount": 0,
-                "state": {"running": {"startedAt": _TIME}},
+                "state": {"running": {"startedAt": time}},
             }
             for container in spec["containers"]
         ],
     }
     owned_fields = {key: value for key, value in metadata.items() if key not in ("name", "namespace")}
     managed_fields = [
-        _managed_fields_entry("kube-controller-manager", {"metadata": owned_fields, "spec": spec}),
-        _managed_fields_entry("kubelet", {"status": status}) | {"subresource": "status"},
+        _managed_fields_entry("kube-controller-manager", time, {"metadata": owned_fields, "spec": spec}),
+        _managed_fields_entry("kubelet", time, {"status": status}) | {"subresource": "status"},
     ]
     return {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {**metadata, "managedFields": managed_fields},
-        "spec": {**spec, "nodeName": node},
+        "spec": {**spec, "nodeName": f"node-{node}"},
         "status": {**status, "qosClass": "Burstable"},
     }
 
 
-def _managed_fields_entry(name: str, owned_fields: Object) -> Object:
+def _managed_fields_entry(name: str, time: str, owned_fields: Object) -> Object:
     return {
         "manager": name,
         "operation": "Update",
         "apiVersion": "v1",
-        "time": _TIME,
+        "time": time,
         "fieldsType": "FieldsV1",
         "fieldsV1": {f"f:{key}": _fields_v1(value, key) for key, value in owned_fields.items()},
     }

@@ -31,6 +31,14 @@ def test_dataset_scale_sets_object_count_and_names_are_unique():
     )
 
 
+def test_dataset_pods_all_differ_and_have_a_status():
+    pods = list(dataset.Dataset(scale=0.1).pods())
+    containers = [container for pod in pods for container in pod["spec"]["containers"]]
+    assert len({repr(container) for container in containers}) == len(containers)
+    assert len({repr(pod["metadata"]["labels"]) for pod in pods}) == len(pods)
+    assert len({pod["status"]["podIP"] for pod in pods}) == len(pods)
+
+
 def test_dataset_content_is_determined_by_seed():
     first, same_seed, other_seed = (list(dataset.Dataset(seed, 0.005).objects()) for seed in (1, 1, 2))
     assert first == same_seed

@@ -40,7 +40,7 @@ def count_templated_pods(pods: list[Any], only_field: str) -> int:
 
 def random_replicas(seed: int) -> list[Any]:
     rng = random.Random(seed)
-    pods = list(Dataset(seed, scale=0.002).pods())
+    pods = list(Dataset(seed, scale=0.002).pods(replicas=20))
     key, strings, times = rng.choice(KEYS), rng.sample(STRINGS, 2), rng.sample(TIMES, 2)
     places = rng.sample(range(7), 2)
     for pod in pods:
@@ -65,7 +65,7 @@ def test_templates_agree_with_the_transcoder_for_random_replicas(only_field):
 
 @both_forms
 def test_running_replicas_fit_a_template(only_field):
-    assert count_templated_pods(list(Dataset(scale=0.002).pods()), only_field) == 20
+    assert count_templated_pods(list(Dataset(scale=0.002).pods(replicas=20)), only_field) == 20
 
 
 @both_forms
@@ -95,7 +95,7 @@ async def test_list_of_replicas_keeps_its_order_and_is_cached(only_field, monkey
 
 
 def test_path_that_resembles_a_managed_fields_key_is_not_swapped_with_the_config_map_name():
-    pods = list(Dataset(scale=0.002).pods())
+    pods = list(Dataset(scale=0.002).pods(replicas=20))
     for pod in pods:
         pod["metadata"]["managedFields"] = [{"fieldsV1": {"f:podIPs": {'k:{"ip":"10.0.0.2"}': {}}}}]
         source = {"name": "my-files", "items": [{"key": "a", "path": 'k:{"ip":"10.0.0.1"}'}]}
