@@ -32,6 +32,8 @@ import measure
 from comparison import api, client
 from comparison.side import MEMORY, Failure, Side, format_measurement
 
+from tests.support import native_encoder
+
 GROUPS = {
     name: importlib.import_module(f"comparison.{name}")
     for name in ("api", "writes", "controllers", "scheduling", "dns", "proxy", "kubelet")
@@ -207,6 +209,7 @@ def main() -> int:
         return 0
     # Machines have the bytecode installed. In a new checkout, the first rows would pay for compiling it.
     compileall.compile_dir(options.source / "control_plane", quiet=1)
+    os.environ |= native_encoder.environment(options.source.resolve())  # Machines have this too.
     failures = []
     for group_results, failed in measure_groups(groups, options):
         failures += failed

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import measure
 
 from control_plane.client import config
+from tests.support import native_encoder
 
 if TYPE_CHECKING:
     from tests.component.apiserver.running_server import Authority, RunningServer
@@ -65,7 +66,7 @@ def start_server(
 @contextlib.contextmanager
 def start_second_server(server: RunningServer) -> Iterator[int]:
     """Starts a second server on the same port, which needs ``--permit-port-sharing``. Yields its PID."""
-    environment = {**os.environ, "KUBEFORGE_APISERVER_WORKERS": "1"}
+    environment = {**native_encoder.environment(), **os.environ, "KUBEFORGE_APISERVER_WORKERS": "1"}
     with (server.folder / "twin.log").open("wb") as log:
         process = subprocess.Popen(
             server.process.args, stdout=log, stderr=log, cwd=measure.ROOT, env=environment

@@ -29,7 +29,7 @@ jobs:
             packages: qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
           - suites: test-parity test-opensearch test-terraform
-          - suites: test-chaos test-growth test-cpu-time
+          - suites: test-chaos test-growth test-cpu-time test-sanitizers
           - suites: test-convergence
           - suites: test-interruptions test-interleavings
           - suites: test-platform

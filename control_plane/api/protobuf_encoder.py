@@ -2,7 +2,7 @@
 
 Each key has a function that returns the field's tag, length and value. Leaf encoders are small caching dicts,
 because values repeat and a hit needs no Python call. Fields without a number are omitted. Objects come from
-storage, so they are not validated.
+storage, so they are not validated. `protobuf_native.c` must give the same bytes.
 
 Source: protobuf.dev/programming-guides/encoding; k8s.io/apimachinery and k8s.io/api, generated.pb.go.
 """
@@ -87,16 +87,16 @@ class MissingFieldNumber(Exception):
 def message_encoder(definition: str, strict: bool = False) -> Encode:
     """Returns the encoder for a bare message. With `strict`, unnumbered fields raise NoNumber."""
     layout = protobuf_table.layout(definition)
-    encode = _layout_encoder(layout, strict)
+    encode = layout_encoder(layout, strict)
     return _with_field_number_check(encode, _field_names(layout)) if strict else encode
 
 
-def _layout_encoder(layout: protobuf_table.Layout, strict: bool) -> Encode:
+def layout_encoder(layout: protobuf_table.Layout, strict: bool) -> Encode:
     field_encoders = {row.name: field_encoder(row.number, row.type, strict) for row in layout.rows}
     if not layout.inlined:
         return fields_encoder(field_encoders)
     inlined_encoders = [
-        (encode_tag(field_number), _field_names(inner_layout), _layout_encoder(inner_layout, strict))
+        (encode_tag(field_number), _field_names(inner_layout), layout_encoder(inner_layout, strict))
         for field_number, inner_layout in layout.inlined.items()
     ]
     return inlined_fields_encoder(field_encoders, inlined_encoders)
@@ -111,9 +111,7 @@ def _with_field_number_check(encode: Encode, names: frozenset[str]) -> Encode:
     return encode_checked
 
 
-def _field_names(layout: protobuf_table.Layout) -> frozenset[str]:
-    inlined_names = (_field_names(inner_layout) for inner_layout in layout.inlined.values())
-    return frozenset(row.name for row in layout.rows).union(*inlined_names)
+_field_names: Final = protobuf_table.field_names
 
 
 def fields_encoder(fields: dict[str, Encode]) -> Encode:

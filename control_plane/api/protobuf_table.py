@@ -60,6 +60,11 @@ def layout(definition: str) -> Layout:
     return _build_layout(definition, schema.fields_of_definition(definition))
 
 
+def field_names(message: Layout) -> frozenset[str]:
+    """Returns the JSON keys of a message, including those of its inlined structs."""
+    return frozenset(row.name for row in message.rows).union(*map(field_names, message.inlined.values()))
+
+
 def _build_layout(definition_name: str, types: dict[str, schema.Field]) -> Layout:
     rows: list[Row] = []
     inlined_layouts: dict[int, Layout] = {}

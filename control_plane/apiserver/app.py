@@ -16,7 +16,7 @@ from functools import partial
 
 from prometheus_client import REGISTRY
 
-from control_plane.api import gated_fields
+from control_plane.api import gated_fields, protobuf_native
 from control_plane.apiserver import readiness_checks, version
 from control_plane.apiserver.admission import chain as admission_chain
 from control_plane.apiserver.admission import factory as admission
@@ -382,6 +382,7 @@ class ApiServer:
             for step in (self.store.start, guard.check, self.registries.start):
                 if not await self._retry_startup_step(step, stop):
                     return
+            protobuf_native.load_library()  # This logs which encoder is used.
             self.filters.start()
             self.http_server.start()
             self.serving_event.set()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from control_plane.apiserver.storage.interface import Entry
@@ -52,12 +52,6 @@ class EncodedCache:
             self._put(key, data, result)
         return result
 
-    def put_all(self, convert: Convert, entries: Iterable[Entry], results: Iterable[bytes]) -> None:
-        """Stores results that were computed in another way."""
-        with self._lock:
-            for entry, result in zip(entries, results, strict=True):
-                self._put((convert, entry.key), entry.data, result)
-
     def _put(self, key: tuple[Convert, str], source: bytes, result: bytes) -> None:
         replaced_item = self._current_period_items.pop(key, None) or self._previous_period_items.pop(
             key, None
@@ -75,21 +69,6 @@ class EncodedCache:
             item[1] if (item := get_item((convert, entry.key))) and item[0] is entry.data else None
             for entry in entries
         ]
-
-    def find_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes | None]:
-        """Like ``peek_all``, but also returns the previous period's results, and keeps them for this one."""
-        results = self.peek_all(convert, entries)
-        if self._previous_period_items and not all(results):
-            with self._lock:
-                for index, entry in enumerate(entries):
-                    key = convert, entry.key
-                    if (item := self._previous_period_items.get(key)) and item[0] is entry.data:
-                        self._current_period_items[key] = self._previous_period_items.pop(key)
-                        results[index] = item[1]
-        return results
-
-    def has_capacity(self, size: int) -> bool:
-        return self.size_bytes + size + _ENTRY_OVERHEAD_BYTES <= self._max_bytes
 
     def expire(self) -> None:
         """Ends a period, and drops what was not used in it."""

@@ -264,9 +264,6 @@ class Renderer:
 
     # -- watches
 
-    async def prepare_initial_events(self, entries: Sequence[Entry]) -> None:
-        """Does the part of ``initial_event_frame`` that is cheaper for many objects at once."""
-
     def initial_event_frame(self, entry: Entry, columns: bool) -> Frame:
         """The frame of an initial object. ``columns``: the first table of a watch names its columns."""
         return (_EVENT_PREFIXES["ADDED"], self._render_watch_object(entry, columns), _TAIL)

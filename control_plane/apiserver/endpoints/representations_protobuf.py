@@ -9,24 +9,18 @@ Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, k8s.io/apiserver/pk
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate
 
-from control_plane.api import protobuf, protobuf_columns, protobuf_encoder, protobuf_transcoder, schema
+from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, schema
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.api.protobuf_replicas import MIN_REPLICAS, transcode_replicas
 from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, representations, responses
 from control_plane.apiserver.storage.interface import Entry, Event
 
 #: This kind stands in for PartialObjectMetadata, because metadata is field 1 in both.
 _WITH_METADATA = "io.k8s.api.core.v1.ConfigMap"
-#: The random characters that follow ``generateName``.
-_NAME_SUFFIX_LENGTH = 5
-#: Bytes of JSON that are converted by columns without a pause. These are about 30 pods.
-_COLUMN_BATCH_BYTES = 300_000
 
 
 class ProtobufRenderer(representations.Renderer):
@@ -37,14 +31,11 @@ class ProtobufRenderer(representations.Renderer):
             return GroupVersionKind("meta.k8s.io", self.response_format.version, "PartialObjectMetadata")
         return self.kind
 
-    def _definition_and_only_field(self) -> tuple[str, str]:
-        if self.response_format.transform:
-            return _WITH_METADATA, "metadata"
-        return schema.definition_of(self.kind) or "", ""
-
     @cached_property
     def _transcoder(self) -> encoded_cache.Convert:
-        return protobuf_transcoder.message_transcoder(*self._definition_and_only_field())
+        if self.response_format.transform:
+            return protobuf_transcoder.message_transcoder(_WITH_METADATA, "metadata")
+        return protobuf_transcoder.message_transcoder(schema.definition_of(self.kind) or "")
 
     def _cached_message(self, entry: Entry) -> bytes:
         return encoded_cache.shared_cache.get(self._transcoder, entry)
@@ -73,7 +64,7 @@ class ProtobufRenderer(representations.Renderer):
         pacer, cache, convert = offloading.Pacer(), encoded_cache.shared_cache, self._transcoder
         for start in range(0, len(entries), responses.ENTRIES_PER_BATCH):
             group = entries[start : start + responses.ENTRIES_PER_BATCH]
-            messages = await self._find_or_encode_together(group, pacer)
+            messages = cache.peek_all(convert, group)
             for entry, message in zip(group, messages, strict=True):
                 if message is None and len(entry.data) > responses.CHUNK_BYTES:
                     message = await offloading.offload(user, cache.get, convert, entry)
@@ -85,55 +76,6 @@ class ProtobufRenderer(representations.Renderer):
             if pacer.is_pause_due:
                 await pacer.pause()
         return result
-
-    async def _find_or_encode_together(
-        self, entries: Sequence[Entry], pacer: offloading.Pacer
-    ) -> list[bytes | None]:
-        """The messages of ``entries``, with None for those that are best converted one by one."""
-        messages = encoded_cache.shared_cache.find_all(self._transcoder, entries)
-        if self.kind.kind == "Pod" and not all(messages):
-            await self._encode_replicas(entries, messages, pacer)
-        if not all(messages):
-            await self._encode_columns(entries, messages, pacer)
-        return messages
-
-    async def _encode_columns(
-        self, entries: Sequence[Entry], messages: list[bytes | None], pacer: offloading.Pacer
-    ) -> None:
-        """Fills in the missing ``messages`` of small objects, if there are enough of them."""
-        for indexes in _column_batches(entries, messages):
-            batch = [entries[index] for index in indexes]
-            transcode = protobuf_columns.batch_transcoder(*self._definition_and_only_field())
-            results = transcode([entry.data for entry in batch])
-            for index, message in zip(indexes, results, strict=True):
-                messages[index] = message
-            encoded_cache.shared_cache.put_all(self._transcoder, batch, results)
-            if pacer.is_pause_due:
-                await pacer.pause()
-
-    async def _encode_replicas(
-        self, pods: Sequence[Entry], messages: list[bytes | None], pacer: offloading.Pacer
-    ) -> None:
-        """Fills in the missing ``messages`` of pods that resemble each other."""
-        metadata_only, convert = bool(self.response_format.transform), self._transcoder
-        similar_pods: defaultdict[tuple[str, int], dict[int, bytes]] = defaultdict(dict)
-        for index, pod in enumerate(pods):
-            size = len(pod.data)
-            if messages[index] is None and size <= responses.CHUNK_BYTES:
-                prefix = pod.key[:-_NAME_SUFFIX_LENGTH]
-                if prefix[-1:] == "-":
-                    similar_pods[prefix, 0 if metadata_only else size][index] = pod.data
-        for replicas in similar_pods.values():
-            if len(replicas) < MIN_REPLICAS:
-                continue
-            for results in transcode_replicas(replicas, convert, metadata_only=metadata_only):
-                for index, message in results.items():
-                    messages[index] = message
-                encoded_cache.shared_cache.put_all(convert, map(pods.__getitem__, results), results.values())
-                if pacer.is_pause_due:
-                    await pacer.pause()
-            if pacer.is_pause_due:  # A template that fails also takes time.
-                await pacer.pause()
 
     def render_list_chunks(self, messages: Sequence[bytes], metadata: Object) -> Iterator[bytes]:
         """The list of ``messages`` in pieces."""
@@ -150,18 +92,6 @@ class ProtobufRenderer(representations.Renderer):
 
     def _build_frame(self, event_type: str, envelope: bytes) -> bytes:
         return protobuf.watch_frame_header(event_type, len(envelope)) + envelope
-
-    async def prepare_initial_events(self, entries: Sequence[Entry]) -> None:
-        if len(entries) < MIN_REPLICAS:
-            return
-        pacer, cache = offloading.Pacer(), encoded_cache.shared_cache
-        for start in range(0, len(entries), responses.ENTRIES_PER_BATCH):
-            if not cache.has_capacity(responses.CHUNK_BYTES):
-                return
-            group = entries[start : start + responses.ENTRIES_PER_BATCH]
-            await self._find_or_encode_together(group, pacer)
-            if pacer.is_pause_due:
-                await pacer.pause()
 
     def initial_event_frame(self, entry: Entry, columns: bool) -> representations.Frame:
         message, envelope_tail = self._cached_message(entry), protobuf.ENVELOPE_TAIL
@@ -202,22 +132,6 @@ class ProtobufRenderer(representations.Renderer):
 
     def error_frame(self, status: Object) -> representations.Frame:
         return (self._build_frame("ERROR", protobuf.encode(status)),)
-
-
-def _column_batches(entries: Sequence[Entry], messages: Sequence[bytes | None]) -> Iterator[list[int]]:
-    """The indexes of the small objects that have no message yet."""
-    max_object_bytes = _COLUMN_BATCH_BYTES // protobuf_columns.MIN_OBJECTS
-    indexes: list[int] = []
-    size = 0
-    for index, entry in enumerate(entries):
-        if messages[index] is None and len(entry.data) <= max_object_bytes:
-            indexes.append(index)
-            size += len(entry.data)
-            if size >= _COLUMN_BATCH_BYTES:
-                yield indexes
-                indexes, size = [], 0
-    if len(indexes) >= protobuf_columns.MIN_OBJECTS:
-        yield indexes
 
 
 def _partial_object_metadata(metadata: Object) -> bytes:

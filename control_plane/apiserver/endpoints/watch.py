@@ -208,8 +208,6 @@ class _EventSender:
         if self._redacts_pods:
             initial_entries[:] = await pod_redaction.redact_all(initial_entries)
         pacer = offloading.Pacer()
-        if initial_entries:
-            await self._event_renderer.prepare_initial_events(initial_entries)
         for group, size in representations.batch_entries(initial_entries):
             is_large_batch = size > self._max_inline_bytes
             await self._output.send(

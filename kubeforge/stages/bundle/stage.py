@@ -16,7 +16,7 @@ import msgspec
 
 from kubeforge import resources
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, images, python_dependencies, wheel
+from kubeforge.stages.bundle import cache, images, native_encoder, python_dependencies, wheel
 from kubeforge.state import local as states
 
 Progress = Callable[[str], None]
@@ -93,8 +93,12 @@ def _build_bundle(
     wheels_dir = store.get_or_build(
         "wheels", {"lock": cache.file_digest(lock_file), "target": target.name}, fetch_wheels
     )
+    built_files = native_encoder.files_for_wheel(target.arch, store, progress)
+    wheel_key = {"version": package.version} | {
+        name: cache.file_digest(path) for name, path in built_files.items()
+    }
     node_wheel = store.get_or_build(
-        "node-wheel", {"version": package.version}, lambda directory: _write_node_wheel(directory, package)
+        "node-wheel", wheel_key, lambda directory: _write_node_wheel(directory, package, built_files)
     )
 
     files = {f"wheels/{path.name}": path for path in (*wheels_dir.glob("*.whl"), *node_wheel.glob("*.whl"))}
@@ -111,8 +115,8 @@ def _required_builtin_images(settings: ImageSettings) -> list[images.Image]:
     return [image for image in images.IMAGES if not overrides[image.name]]
 
 
-def _write_node_wheel(directory: Path, package: wheel.NodePackage) -> None:
-    wheel.write(package, directory)
+def _write_node_wheel(directory: Path, package: wheel.NodePackage, built_files: dict[str, Path]) -> None:
+    wheel.write(package, directory, built_files)
 
 
 def _render_requirements(locked_text: str, node_wheel: Path, package: wheel.NodePackage) -> str:

@@ -14,7 +14,7 @@ import hashlib
 import importlib.metadata
 import tomllib
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -102,8 +102,8 @@ def _control_plane_scripts(scripts: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(line for line in scripts if line.partition("= ")[2].startswith(f"{PACKAGE}."))
 
 
-def write(package: NodePackage, directory: Path) -> Path:
-    """Write the wheel into `directory` and return its path."""
+def write(package: NodePackage, directory: Path, built_files: Mapping[str, Path] | None = None) -> Path:
+    """Write the wheel into `directory` and return its path. `built_files` are added under their names."""
     info = f"kubeforge-{package.version}.dist-info"
     metadata = ["Metadata-Version: 2.1", "Name: kubeforge", f"Version: {package.version}"]
     metadata += [f"Requires-Dist: {requirement}" for requirement in package.requirements]
@@ -127,6 +127,8 @@ def write(package: NodePackage, directory: Path) -> Path:
 
         for name in package.files:
             add_file(name, (resources.PACKAGE.parent / name).read_bytes())
+        for name, path in (built_files or {}).items():
+            add_file(name, path.read_bytes())
         for name, text in generated_files.items():
             add_file(name, text.encode())
         add_record = f"{info}/RECORD"

@@ -29,7 +29,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control_plane.api import certificate_names
 from tests.ports import free_port
-from tests.support import certs, short_periods
+from tests.support import certs, native_encoder, short_periods
 
 _PEM = serialization.Encoding.PEM
 _START_SECONDS = 120
@@ -339,7 +339,12 @@ class Launcher:
                 stderr=log,
                 cwd=_ROOT,
                 # One process on any machine, unless the test sets --workers.
-                env={**os.environ, "KUBEFORGE_APISERVER_WORKERS": "1", "PYTHONPATH": str(_ROOT)},
+                env={
+                    **native_encoder.environment(),
+                    **os.environ,
+                    "KUBEFORGE_APISERVER_WORKERS": "1",
+                    "PYTHONPATH": str(_ROOT),
+                },
             )
 
     def __call__(

@@ -17,8 +17,8 @@ from control_plane.api import (
     conversion,
     projection,
     protobuf,
-    protobuf_columns,
     protobuf_encoder,
+    protobuf_native,
     protobuf_table,
     protobuf_transcoder,
     schema,
@@ -38,6 +38,7 @@ from control_plane.apiserver.registry import registries, strategies
 from control_plane.apiserver.storage import value
 from control_plane.apiserver.storage.cache import ResourceCache
 from control_plane.apiserver.storage.interface import Entry
+from tests.support import native_encoder
 from tests.support.dataset import Dataset
 
 RESOURCES = [resource for resource in scheme.RESOURCES if protobuf.supports_kind(resource.gvk)]
@@ -85,70 +86,20 @@ def entry_of(obj: Any, key: str = "key") -> Entry:
     return Entry(key, "", "name", 1, msgspec.json.encode(obj), {}, {})
 
 
-@pytest.mark.parametrize("resource", RESOURCES, ids=lambda resource: resource.kind)
-def test_protobuf_transcoder_matches_encoder(resource):
-    nulls = {"metadata": {"labels": None, "managedFields": None, "unknown": 1}, "spec": None}
-    assert_same_messages(resource, [*random_objects(resource), nulls] * 2)
-
-
-def test_protobuf_transcoder_handles_similar_objects_correctly():
-    data = Dataset(scale=0.01)
-    assert_same_messages(BY_KIND["Pod"], data.pods())
-    assert_same_messages(BY_KIND["EndpointSlice"], list(data.service_with_endpoints())[1:])
-
-
 def assert_same_messages(resource, objects):
-    type_definition = schema.definition_of(resource.gvk)
-    encode = protobuf_encoder.message_encoder(type_definition)
-
-    def decode(message):
-        return protobuf.decode_stored(protobuf.wrap_in_envelope(resource.api_version, resource.kind, message))
-
-    for obj in objects:
-        data = msgspec.json.encode(obj)
-        assert decode(protobuf_transcoder.message_transcoder(type_definition)(data)) == decode(encode(obj))
-        metadata = protobuf_transcoder.message_transcoder(type_definition, "metadata")(data)
-        assert metadata == encode({"metadata": obj["metadata"]})
-
-
-def with_nulls_and_unknown_fields(item: Any, type_: schema.Type, rng: random.Random) -> Any:
-    if type_.form == "list":
-        return [with_nulls_and_unknown_fields(element, type_.element, rng) for element in item]
-    if type_.form != "object" or item is None:
-        return item
-    fields = schema.fields_of_definition(type_.definition)
-    return {
-        name: with_nulls_and_unknown_fields(child, fields[name].type, rng) if rng.random() > 0.1 else None
-        for name, child in item.items()
-    } | rng.choice(({}, {"unknown": [1]}))
-
-
-def assert_columns_agree(resource, objects):
-    definition, texts = schema.definition_of(resource.gvk), list(map(msgspec.json.encode, objects))
-    transcode, encode = (
-        protobuf_transcoder.message_transcoder(definition),
-        protobuf_encoder.message_encoder(definition),
-    )
-    assert protobuf_columns.batch_transcoder(definition)(texts) == list(map(transcode, texts))
-    metadata = protobuf_columns.batch_transcoder(definition, "metadata")(texts)
-    assert metadata == [encode({"metadata": obj.get("metadata")}) for obj in objects]
-
-
-@pytest.mark.parametrize("resource", RESOURCES, ids=lambda resource: resource.kind)
-def test_columns_give_the_same_bytes_as_single_objects(resource, monkeypatch):
-    monkeypatch.setattr(protobuf_columns, "_MIN_VALUES", 2)
-    type_, rng = schema.type_of(schema.definition_of(resource.gvk)), random.Random(2)
-    objects = random_objects(resource)
-    assert_columns_agree(resource, objects)
-    assert_columns_agree(resource, objects[:1] * 3)
-    monkeypatch.setitem(SCALARS, "bytes", ("", "YQ=="))  # A line break sends the batch to the transcoder.
-    objects = [with_nulls_and_unknown_fields(random_value(type_, rng), type_, rng) for _ in range(12)]
-    assert_columns_agree(resource, [{}, *objects])
-
-
-def test_columns_keep_fields_apart_that_only_line_up_across_objects():
-    fields = [{"name": "a", "uid": "b"}, {"name": "c"}, {"uid": "d", "name": "e"}, {"uid": "f"}]
-    assert_columns_agree(BY_KIND["Pod"], [{"metadata": metadata} for metadata in fields * 4])
+    """Both transcoders give the bytes of the encoder, and the native one declines nothing."""
+    definition = schema.definition_of(resource.gvk)
+    encode = protobuf_encoder.message_encoder(definition)
+    library = protobuf_native.Library(native_encoder.library_path())
+    for only_field in ("", "metadata"):
+        layout = protobuf_transcoder.top_level_layout(definition, only_field)
+        transcode, rows = protobuf_transcoder.python_transcoder(layout), protobuf_native.compile_table(layout)
+        for obj in objects:
+            text, expected = (
+                msgspec.json.encode(obj),
+                encode({only_field: obj[only_field]} if only_field else obj),
+            )
+            assert transcode(text) == library.transcode(rows, text) == expected
 
 
 @pytest.mark.parametrize("transform", ["", "PartialObjectMetadata"])
@@ -160,7 +111,7 @@ async def test_protobuf_list_of_mixed_sizes_is_converted_once_while_it_is_in_use
     entries = [entry_of(obj, obj["metadata"]["name"]) for obj in objects]
     form = negotiation.ResponseFormat(transform=transform)
     renderer = representations_protobuf.ProtobufRenderer(resource.gvk, resource, form)
-    await renderer.prepare_initial_events(entries[::7])
+    await renderer.encode_messages(entries[::7])
     messages = await renderer.encode_messages(entries)
     expected = [{"metadata": obj["metadata"]} for obj in objects] if transform else objects
     assert messages == [protobuf.encode_bare_message(obj, resource.gvk) for obj in expected]
@@ -172,64 +123,6 @@ async def test_protobuf_list_of_mixed_sizes_is_converted_once_while_it_is_in_use
     cache.expire()
     cache.expire()
     assert cache.size_bytes == 0
-
-
-TOKEN_VOLUME = "kube-api-access-#####"
-#: The name alone, inside other strings, and next to names that only resemble it.
-TOKEN_WORDS = (
-    *[TOKEN_VOLUME] * 6,
-    *(f"{TOKEN_VOLUME}x", f'"{TOKEN_VOLUME}"', f"é/{TOKEN_VOLUME}/{TOKEN_VOLUME}"),
-    *("kube-api-access-aaaaa", "kube-api-access-", "kube-api-access-éabc", "other"),
-)
-
-
-def replicas_of(pod: Any, *suffixes: str) -> list[Any]:
-    text = msgspec.json.encode(pod)
-    return [msgspec.json.decode(text.replace(b"#####", suffix.encode())) for suffix in suffixes]
-
-
-def random_replicas(seed: int) -> list[Any]:
-    rng = random.Random(seed)
-
-    def word() -> str:
-        return rng.choice(TOKEN_WORDS)
-
-    containers = [
-        {
-            "name": word(),
-            "env": [{"name": word(), "value": word()} for _ in range(rng.randrange(3))],
-            "volumeMounts": [{"name": word(), "mountPath": "/token"}],
-            rng.choice(("workingDir", "unknown")): word(),
-        }
-        for _ in range(rng.randrange(3))
-    ]
-    volumes = [{"name": word(), "csi": {"driver": "d", "volumeAttributes": {word(): word()}}}]
-    spec = {
-        "initContainers": rng.choice((None, containers[:1])),
-        "containers": containers,
-        "volumes": volumes,
-    }
-    return replicas_of(
-        {"metadata": {"name": "a"}, "spec": spec}, "aaaaa", "bcd12", "zzzzz", "toolong", "bcd12"
-    )
-
-
-def test_protobuf_of_replicas_has_each_pods_own_token_volume():
-    for seed in range(200):
-        assert_same_messages(BY_KIND["Pod"], random_replicas(seed))
-
-
-def test_containers_and_volumes_are_encoded_once_for_all_replicas():
-    transcode = protobuf_transcoder.message_transcoder("io.k8s.api.core.v1.Pod")
-    cache, volume = protobuf_transcoder.fragment_cache, {"name": TOKEN_VOLUME}
-    spec = {"containers": [{"volumeMounts": [volume]}], "volumes": [volume]}
-    cache.cache_clear()
-    sizes = set()
-    for pod in replicas_of({"spec": spec}, "aaaaa", "bbbbb", "ccccc"):
-        transcode(msgspec.json.encode(pod))
-        sizes.add(cache.size_bytes)
-    assert len(sizes) == 1
-    assert 0 not in sizes
 
 
 def test_metadata_is_complete_wherever_spec_and_data_occur():
@@ -301,10 +194,8 @@ async def test_fast_paths_agree_with_general_ones_for_every_stored_form(form):
     data = Dataset(scale=0.001)
     objects = [*data.helm_secrets()]
     for pod in list(data.pods())[:3]:
-        pod["spec"]["volumes"].append({"name": TOKEN_VOLUME, "projected": {}})
-        pod["spec"]["containers"][0]["volumeMounts"].append({"name": TOKEN_VOLUME, "mountPath": "/token"})
         template = {"metadata": {"labels": {"a": "b"}}, "spec": pod["spec"]}
-        objects += replicas_of(pod, "aaaaa", "bbbbb")
+        objects.append(pod)
         deployment = {"kind": "Deployment", "apiVersion": "apps/v1", "spec": {"template": template}}
         objects.append({"metadata": pod["metadata"]} | deployment)
     for obj in objects:
@@ -325,19 +216,6 @@ async def test_fast_paths_agree_with_general_ones_for_every_stored_form(form):
 @pytest.mark.parametrize("size", [0, 127, 128, 2047, 2048, 16383, 16384, 1 << 21])
 def test_protobuf_length_prefix_equals_varint(size):
     assert protobuf_encoder.encode_length(size) == protobuf_encoder.encode_varint(size)
-
-
-def test_protobuf_fragment_cache_is_bounded():
-    transcode = protobuf_transcoder.message_transcoder("io.k8s.api.core.v1.Pod")
-    for index in range(1000):
-        transcode(msgspec.json.encode({"metadata": {"annotations": {str(index): "x" * 4000}}}))
-    cached_bytes = sum(
-        len(text)
-        for cache in protobuf_transcoder.fragment_cache.field_caches
-        for text in cache
-        if type(text) is bytes
-    )
-    assert 0 < cached_bytes <= protobuf_transcoder.CACHE_BYTES
 
 
 async def assert_same_table(resource, objects, custom=None):
