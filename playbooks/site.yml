@@ -65,6 +65,17 @@
     - name: HAProxy
       ansible.builtin.import_role: {name: haproxy, rolespec_validate: false}
 
+# New kubelets wait for the controller manager, which signs their certificates and assigns their pod CIDRs.
+- name: Controllers
+  hosts: control_plane
+  gather_facts: false
+  strategy: free
+  tasks:
+    - name: Scheduler
+      ansible.builtin.import_role: {name: kube_scheduler, rolespec_validate: false}
+    - name: Controller manager
+      ansible.builtin.import_role: {name: kube_controller_manager, rolespec_validate: false}
+
 - name: Nodes
   hosts: cluster
   gather_facts: false
@@ -144,15 +155,11 @@
     - name: Metrics relay
       ansible.builtin.import_role: {name: metrics_relay, rolespec_validate: false}
 
-- name: Controllers
+- name: Cluster services
   hosts: control_plane
   gather_facts: false
   strategy: free
   tasks:
-    - name: Scheduler
-      ansible.builtin.import_role: {name: kube_scheduler, rolespec_validate: false}
-    - name: Controller manager
-      ansible.builtin.import_role: {name: kube_controller_manager, rolespec_validate: false}
     - name: Cluster DNS
       ansible.builtin.import_role: {name: cluster_dns, rolespec_validate: false}
       when: "'cluster-dns' in kubeforge_features"

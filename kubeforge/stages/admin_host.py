@@ -6,15 +6,17 @@ import datetime
 import shutil
 from collections.abc import Callable
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.config import cloud
 from kubeforge.inventory import clouds, members, model
 from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.converge import ansible
+from kubeforge.stages.converge import ansible, programs
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import supported_systems
-from kubeforge.stages.provision.local import apt_sources, host
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.local import apt_sources, host, image
 from kubeforge.stages.software import stage as releases
 from kubeforge.state import encryption
 from kubeforge.state import local as states
@@ -40,7 +42,7 @@ def prepare_admin_host(
     """
     settings = inventory.settings
     if settings.provider == "local":
-        host.require_linux_root()  # the provider installs the programs that it needs
+        host.require_linux_root()  # Missing programs are installed below.
     elif shutil.which("ssh") is None:
         raise errors.MachineError(
             ["ssh is not installed on this computer"], hint="install the package openssh-client"
@@ -51,12 +53,37 @@ def prepare_admin_host(
     pki.check_cas(inventory, state, now)
     scheduler_plugins.run(settings.scheduler, inventory.path.parent, state, progress)
     releases.prefetch_packages(inventory, progress)
-    architectures = sorted(releases.expected_architectures(inventory))
-    if python := _expected_python_version(inventory, state):
-        targets = [python_dependencies.Target(python, arch) for arch in architectures]
-        bundle.run(targets, settings.images, state, progress, extras=inventory.node_extras)
-    else:
+    if settings.provider != "local":
+        _fill_cache(inventory, state, progress)
+        return
+
+    def report(_machine: str, text: str) -> None:
+        progress(text)
+
+    # The machine image takes longest, and leaves a core free. Both use apt, so packages are installed first.
+    try:
+        host.prepare(report, settings.local.release)
+        spec = image.image_spec(settings.local.image, settings.local.release)
+        with fan_out.background(lambda: _fill_cache(inventory, state, progress)) as filling:
+            image.ensure_image(spec, report, state.machines_dir / "image.log")
+    except interface.ProvisionError as error:
+        raise provisioning.to_provision_failure(error) from error
+    filling.result()
+
+
+def _fill_cache(
+    inventory: model.Inventory, state: states.ClusterState, progress: Callable[[str], None]
+) -> None:
+    settings, architectures = inventory.settings, sorted(releases.expected_architectures(inventory))
+    if not (python := _expected_python_version(inventory, state)):
         bundle.build_images(architectures, settings.images, progress)
+        return
+    targets = [python_dependencies.Target(python, arch) for arch in architectures]
+    bundles = bundle.run(targets, settings.images, state, progress, extras=inventory.node_extras)
+    if settings.provider == "local":
+        has_workers = len(inventory.cluster) > len(inventory.control_plane)
+        for built in bundles.values():
+            programs.prebuild_archives(built.folder, for_workers=has_workers)
 
 
 def _expected_python_version(inventory: model.Inventory, state: states.ClusterState) -> str:

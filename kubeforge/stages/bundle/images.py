@@ -7,6 +7,8 @@ target has another architecture.
 
 from __future__ import annotations
 
+import atexit
+import functools
 import os
 import shutil
 import subprocess
@@ -99,45 +101,69 @@ def _compile_static_program(program: str, arch: str) -> bytes:
     Raises: errors.BundleError if the compiler fails.
     """
     with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory:
-        output, source = Path(directory) / program, PROGRAMS / f"{program}.c"
-        command = [*_compiler_command(arch), "-Os", "-static", "-s", "-o", str(output), str(source)]
+        output = Path(directory) / program
         environment = os.environ | {"HOME": paths.home()}  # Zig keeps its cache there.
-        result = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
-        if result.returncode:
-            raise errors.BundleError(
-                f"compiling {program} for {arch} failed: {(result.stderr.strip().splitlines() or ['?'])[-1]}",
-                hint="to avoid the compiler, set images.pause and images.test to images in a registry",
-            )
+        for command in _compiler_commands(PROGRAMS / f"{program}.c", output, arch):
+            result = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
+            if result.returncode:
+                reason = (result.stderr.strip().splitlines() or ["?"])[-1]
+                raise errors.BundleError(
+                    f"compiling {program} for {arch} failed: {reason}",
+                    hint="to avoid the compiler, set images.pause and images.test to images in a registry",
+                )
         return output.read_bytes()
 
 
-def _compiler_command(arch: str) -> list[str]:
-    """Return the compiler's command. Zig works for any target, but has to build musl first."""
-    if sys.platform == "linux" and arch == python_dependencies.host_arch() and shutil.which("musl-gcc"):
-        return ["musl-gcc"]
-    return [sys.executable, "-m", "ziglang", "cc", f"--target={arch}-linux-musl"]
+def _compiler_commands(source: Path, output: Path, arch: str) -> list[list[str]]:
+    """Return the commands that build a program. They use the distribution's build of musl if there is one.
+
+    Zig works for any target, but first builds musl, which takes a hundred times as long as the programs.
+    """
+    zig, target = [sys.executable, "-m", "ziglang"], f"{arch}-linux-musl"
+    options = ["-Os", "-static", "-s", "-o", str(output), str(source)]
+    is_native = sys.platform == "linux" and arch == python_dependencies.host_arch()
+    if is_native and shutil.which("musl-gcc"):
+        return [["musl-gcc", *options]]
+    # On other architectures, musl needs the compiler's library for its floating-point numbers.
+    if is_native and arch == "x86_64" and (root := _fetch_package("musl-dev")):
+        headers, code = str(root / "usr/include" / target), f"{output}.o"
+        start, prologue, library, epilogue = (
+            str(root / "usr/lib" / target / name) for name in ("crt1.o", "crti.o", "libc.a", "crtn.o")
+        )
+        compiler = [*zig, "clang", f"--target={target}", "-Os", "-nostdinc", "-isystem", headers]
+        linker = [*zig, "ld.lld", "-static", "-s", "--gc-sections", "-o", str(output)]
+        return [
+            [*compiler, "-c", "-o", code, str(source)],
+            [*linker, start, prologue, code, library, epilogue],
+        ]
+    return [[*zig, "cc", f"--target={target}", *options]]
 
 
 def _fetch_static_busybox() -> tuple[bytes, list[str]] | None:
     """Return the static busybox of this computer's system and its applets, or None where there is no apt."""
+    root = _fetch_package("busybox-static")
+    busybox_path = root and next((path for path in root.rglob("bin/busybox") if path.is_file()), None)
+    if busybox_path is None:
+        return None
+    listing = subprocess.run([str(busybox_path), "--list"], check=True, capture_output=True, text=True)
+    return busybox_path.read_bytes(), listing.stdout.split()
+
+
+@functools.cache
+def _fetch_package(name: str) -> Path | None:
+    """Return a directory with the files of this system's package, or None if apt cannot download it."""
     if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
         return None
-    with tempfile.TemporaryDirectory(prefix="kubeforge-") as name:
-        directory = Path(name)
-        directory.chmod(0o755)
-        if not _run_apt(["apt-get", "download", "busybox-static"], directory):
-            return None
-        package = next(directory.glob("busybox-static*.deb"), None)
-        if package is None:
-            return None
-        subprocess.run(
-            ["dpkg-deb", "-x", str(package), str(directory / "root")], check=True, capture_output=True
-        )
-        busybox_path = next((path for path in directory.rglob("bin/busybox") if path.is_file()), None)
-        if busybox_path is None:
-            return None
-        listing = subprocess.run([str(busybox_path), "--list"], check=True, capture_output=True, text=True)
-        return busybox_path.read_bytes(), listing.stdout.split()
+    directory = Path(tempfile.mkdtemp(prefix="kubeforge-"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    directory.chmod(0o755)
+    if not _run_apt(["apt-get", "download", name], directory):
+        return None
+    package = next(directory.glob(f"{name}*.deb"), None)
+    if package is None:
+        return None
+    subprocess.run(["dpkg-deb", "-x", str(package), str(directory / "root")], check=True, capture_output=True)
+    return directory / "root"
 
 
 def _run_apt(command: list[str], directory: Path | None = None) -> bool:

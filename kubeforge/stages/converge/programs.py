@@ -18,6 +18,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing, sessions
 
 _MODULE_DIRECTORY = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/plugin_utils"
+SERVICES_ROOT, OMITTED_ON_WORKERS = "/opt/kubeforge", ("numpy",)
 _Key = tuple[str, Path]
 _PROBE_SECONDS = 5.0
 _EXIT_SECONDS = 120.0
@@ -36,6 +37,16 @@ def _load_module(name: str) -> ModuleType:
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
+
+
+def prebuild_archives(bundle: Path, *, for_workers: bool) -> None:
+    """Build the archives that the role `python_services` sends, so that no machine has to wait for them."""
+    archives = _load_module("archives")
+    # The role reports a damaged wheel, should it still need it.
+    with contextlib.suppress(archives.ChecksumError):
+        archives.prebuild(bundle, SERVICES_ROOT, ())
+        if for_workers:
+            archives.prebuild(bundle, SERVICES_ROOT, OMITTED_ON_WORKERS)
 
 
 class Process:

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
+import json
 import os
 import random
 import sys
+import zipfile
 
 import pytest
-from ansible_collections.kubeforge.machine.plugins.action.runtime import pack_archive, split_bundle_into_parts
+import yaml
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.archives import (
+    pack_archive,
+    split_bundle_into_parts,
+)
 from ansible_collections.kubeforge.machine.plugins.remote import runtime
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+from jinja2.nativetypes import NativeTemplate
+
+from kubeforge import resources
+from kubeforge.stages.converge import programs
 
 CONTENT = random.Random(1).randbytes(300_000)
 
@@ -85,3 +96,29 @@ def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_
         assert runtime.run(params | {"sizes_only": damage != "zeros"}, True)["changed"], path
         runtime.run(uploaded, False)
         assert installed() == expected and not runtime.run(params, True)["changed"]
+
+
+def test_prebuilt_archives_are_those_that_the_role_sends(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    (tmp_path / "wheels").mkdir()
+    checksums = {}
+    for package in ("kubeforge", "numpy", "other"):
+        name = f"wheels/{package}-1-py3-none-any.whl"
+        with zipfile.ZipFile(tmp_path / name, "w") as wheel:
+            wheel.writestr(f"{package}.py", "")
+        checksums[name] = hashlib.sha256((tmp_path / name).read_bytes()).hexdigest()
+    (tmp_path / "manifest.json").write_text(json.dumps({"target": {"python": "3.99"}, "files": checksums}))
+    programs.prebuild_archives(tmp_path, for_workers=True)
+
+    root = yaml.safe_load(resources.path("roles/python_services/defaults/main.yml").read_text())
+    variables = yaml.safe_load(resources.path("playbooks/group_vars/all.yml").read_text())
+    template = NativeTemplate(variables["python_services_omitted_packages"])
+    needed = {
+        f"{part.digest}.tar.gz"
+        for omitted in (template.render(kubeforge_is_control_plane=flag) for flag in (True, False))
+        for part in split_bundle_into_parts(
+            tmp_path, checksums, "3.99", root["python_services_root"], omitted
+        ).values()
+    }
+    assert len(needed) == 3
+    assert {path.name for path in tmp_path.glob("kubeforge/runtime/*.tar.gz")} == needed
