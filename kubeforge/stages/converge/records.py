@@ -89,12 +89,17 @@ def _to_portable_call(task_call: Call, state: states.ClusterState) -> Call:
         for path, digest in task_call.sources.items()
         if not path.endswith(states.BOOTSTRAP_KUBECONFIG)
     }
-    params = dict(task_call.params)
-    if "files" in params:
-        params["files"] = [
-            file for file in params["files"] if not file["dest"].endswith(states.BOOTSTRAP_KUBECONFIG)
-        ]
-    return msgspec.structs.replace(task_call, params=params, sources=sources)
+    return msgspec.structs.replace(
+        task_call, params=without_bootstrap_kubeconfig(task_call.params), sources=sources
+    )
+
+
+def without_bootstrap_kubeconfig(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the parameters for repeating a call, after which the kubelet has used and deleted that file."""
+    if "files" not in params:
+        return dict(params)
+    files = [file for file in params["files"] if not file["dest"].endswith(states.BOOTSTRAP_KUBECONFIG)]
+    return {**params, "files": files}
 
 
 def are_source_files_unchanged(record: Record, state: states.ClusterState) -> bool:

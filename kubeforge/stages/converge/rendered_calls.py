@@ -85,6 +85,8 @@ class RenderedCalls:
         if not event.rendered_call:
             return
         call = msgspec.json.decode(event.rendered_call, type=Call)
+        if not call.held:
+            call = msgspec.structs.replace(call, params=records.without_bootstrap_kubeconfig(call.params))
         if "wait" in event.tags:
             self._last_calls[event.host].append(call)
         elif call.held or self._changes[event.host]:

@@ -1,10 +1,13 @@
 """A rollout makes the calls of some roles itself, so these roles must not decide anything else."""
 
+from types import SimpleNamespace
+
+import msgspec
 import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.stages.converge import rendered_calls
+from kubeforge.stages.converge import events, rendered_calls
 
 FILES, UNIT = "kubeforge.machine.files", "kubeforge.machine.unit"
 
@@ -24,6 +27,17 @@ def test_role_only_writes_files_and_restarts_its_unit_if_they_changed(unit):
     }
     assert conditions == {unit: condition.replace("FILES", configure["register"])}
     assert configure["register"] not in str(run)
+
+
+@pytest.mark.parametrize(("held", "expected"), [("", []), ("kubelet", ["bootstrap-kubelet.conf"])])
+def test_bootstrap_token_that_the_kubelet_has_used_is_not_sent_again(held, expected, monkeypatch):
+    calls, sent = rendered_calls.RenderedCalls(SimpleNamespace(machines=()), None, {}, print), []
+    monkeypatch.setattr(calls, "_run", lambda name, made, rollout: sent.extend(made))
+    for unit, files in (("kube-network", []), (held, [{"dest": "bootstrap-kubelet.conf"}])):
+        call = rendered_calls.Call(task="", programs=("files",), params={"files": files}, held=unit)
+        calls.collect(events.Event(event="result", host="w1", rendered_call=msgspec.json.encode(call)))
+    calls.apply("w1")
+    assert [file["dest"] for call in sent for file in call.params.get("files", ())] == expected
 
 
 def test_no_task_is_delegated_because_shared_connections_are_chosen_by_the_inventory_name():
