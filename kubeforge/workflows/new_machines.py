@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from kubeforge import errors
 from kubeforge.inventory import members, model
 from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.membership import credentials, recognition, removal_plan
@@ -22,13 +23,18 @@ def accept_losses(
 ) -> None:
     """Start with an empty datastore if the old one is gone, and forget the members that went with it.
 
-    Raises: errors.StateError unless the user has allowed that.
+    Raises: errors.StateError unless the user has allowed that, errors.UsageError with a limit.
     """
     state = context.state
     loss = "" if state.uninitialized_marker.exists() else recognized.loss
     if reason := loss or lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         if not context.start_empty:
             raise lost_datastore.lost_datastore_error(inventory, reason)
+        if context.scope.limit is not None:
+            raise errors.UsageError(
+                "--limit cannot be used, because an empty datastore changes all machines",
+                hint="run it without --limit",
+            )
         context.reporter.note(f"warning: starting with an empty datastore, because {reason}")
         if recognized.lost or removal_plan.with_new_address(inventory, members.read(state)):
             converge.write_ansible_inventory(inventory, state, {})

@@ -123,6 +123,11 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
             f"{', '.join(blocking_machines)} yet, so verification stays off; run kubeforge up once more"
         )
     recognized = recognition.recognize(outcome.inventory, context.state, facts_by_name)
+    for name in sorted(recognized.still_running):
+        context.reporter.note(
+            f"warning: the previous machine {name} still runs at {current_members[name].address}. "
+            "Replacing it does not uninstall it, so erase its disk, which has keys and data of this cluster"
+        )
     replaced = recognized.replaced - recognized.lost
     current_members = {name: item for name, item in current_members.items() if name not in recognized.lost}
     if problems := removal_plan.removal_problems(outcome.inventory, current_members, replaced):

@@ -35,6 +35,11 @@ def has_datastore_files(fact: facts.Facts) -> bool:
     return fact.has_etcd_data or fact.has_sqlite_data
 
 
+def expects_datastore_files(inventory: model.Inventory, state: states.ClusterState) -> bool:
+    """Return whether the cluster has had data, in the place where preflight looks for it."""
+    return bool(_previous_datastore_machines(inventory, state))
+
+
 def detect_loss_from_machines(
     inventory: model.Inventory, state: states.ClusterState, existing: Collection[str]
 ) -> str:

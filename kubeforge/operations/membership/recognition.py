@@ -23,11 +23,13 @@ class Recognition(msgspec.Struct, frozen=True, kw_only=True):
 
     The `replaced` ones have a new address, at which there is a new machine. `lost` are those that are gone
     or replaced when no machine with the cluster's data is left. `loss` then says why that data is gone.
+    `still_running` are the replaced ones whose previous machines respond at their recorded addresses.
     """
 
     replaced: frozenset[str] = frozenset()
     lost: frozenset[str] = frozenset()
     loss: str = ""
+    still_running: frozenset[str] = frozenset()
 
 
 def release_host_keys(inventory: model.Inventory, state: states.ClusterState) -> None:
@@ -70,21 +72,39 @@ def recognize(
         [member for member in moving if member.name in installed],
         limit=connection.parallel_connections(inventory),
     )
-    problems += _copies(inventory, facts_by_name, recorded, installed - {member.name for member in moving})
+    problems += _copies(inventory, state, facts_by_name, installed - {member.name for member in moving})
     if problems := list(filter(None, problems)):
         raise errors.MachineError(problems, hint="nothing was changed")
     replaced = frozenset(member.name for member in moving if member.name not in installed)
+    still_running = _still_running(inventory, state, [recorded[name] for name in replaced])
     holders = removal_plan.datastore_members(recorded)
-    if any(member.name in installed for member in holders) or any(
-        map(lost_datastore.has_datastore_files, facts_by_name.values())
-    ):
-        return Recognition(replaced=replaced)
     lost = replaced | {member.name for member in removal_plan.find_removals(inventory, recorded).gone}
     lost_holders = [member for member in holders if member.name in lost]
+    survivors = [member.name for member in holders if member.name in installed]
+    if any(map(lost_datastore.has_datastore_files, facts_by_name.values())) or (
+        survivors and not (lost_holders and lost_datastore.expects_datastore_files(inventory, state))
+    ):
+        return Recognition(replaced=replaced, still_running=still_running)
     _require_absent(inventory, state, lost_holders)
     names = ", ".join(member.name for member in holders)
     loss = f"the machines that held it ({names}) were replaced by new ones" if lost_holders else ""
-    return Recognition(replaced=replaced, lost=lost, loss=loss)
+    if survivors:
+        loss = f"there is no data on {', '.join(survivors)}, and the other machines that held it are gone"
+    return Recognition(replaced=replaced, lost=lost, loss=loss, still_running=still_running)
+
+
+def _still_running(
+    inventory: model.Inventory, state: states.ClusterState, recorded: list[members.Member]
+) -> frozenset[str]:
+    """Return the members that show their keys at their recorded addresses."""
+    proofs = fan_out.run(
+        lambda member: machine_identity.at_recorded_address(member, inventory, state),
+        recorded,
+        limit=connection.parallel_connections(inventory),
+    )
+    return frozenset(
+        member.name for member, proof in zip(recorded, proofs, strict=True) if member.name in proof.names
+    )
 
 
 def _move_problem(
@@ -126,14 +146,20 @@ def _move_problem(
 
 def _copies(
     inventory: model.Inventory,
+    state: states.ClusterState,
     facts_by_name: Mapping[str, facts.Facts],
-    recorded: removal_plan.Members,
     names: set[str],
 ) -> Iterator[str]:
-    """Yield an error for each of these machines whose kubelet would act as another member."""
-    for name in sorted(names):
-        owner = kubelet_certificates.node_name(facts_by_name[name])
-        if owner != name and owner in recorded and (machine := inventory.find_machine(name)):
+    """Yield an error for each of these machines whose kubelet or etcd would act as another member."""
+    recorded = members.read(state)
+    for machine in inventory.machines:
+        if (name := machine.name) not in names:
+            continue
+        owner, evidence = kubelet_certificates.node_name(facts_by_name[name]), "kubelet's certificate"
+        if not owner and name not in recorded:
+            owners = machine_identity.read_proof(inventory, machine, state).names & recorded.keys()
+            owner, evidence = min(owners, default=""), "keys"
+        if owner != name and owner in recorded:
             is_renamed = machine.address == recorded[owner].address and not inventory.find_machine(owner)
             if not is_renamed:
                 remedy = ", or reinstall its operating system"
@@ -143,7 +169,7 @@ def _copies(
                 remedy = f", or to rename it, first run: kubeforge remove {owner}"
             yield (
                 f"{name}: the machine at {machine.address} is {owner} or a copy of it, because it has its "
-                f"kubelet's certificate; list it as {owner}{remedy}"
+                f"{evidence}; list it as {owner}{remedy}"
             )
 
 
@@ -151,14 +177,12 @@ def _require_absent(
     inventory: model.Inventory, state: states.ClusterState, holders: list[members.Member]
 ) -> None:
     """Refuse to give up the cluster's data while a machine that has it still runs."""
-    proofs = fan_out.run(
-        lambda member: machine_identity.at_recorded_address(member, inventory, state), holders
-    )
+    running = _still_running(inventory, state, holders)
     if problems := [
         f"{member.name}: it still runs at {member.address}, and no machine in the inventory has the "
         "cluster's data; keep it unchanged in the inventory, or shut it down to restore a backup to "
         "the new machines"
-        for member, proof in zip(holders, proofs, strict=True)
-        if member.name in proof.names
+        for member in holders
+        if member.name in running
     ]:
         raise errors.ConfigError(problems, hint="nothing was changed")

@@ -12,6 +12,7 @@ from kubeforge.inventory import load, members
 from kubeforge.operations.membership import machine_identity, recognition
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
+from kubeforge.stages.converge import selection
 from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import facts, kubelet_certificates
@@ -145,7 +146,27 @@ def test_revoked_keys_prove_nothing(site):
 
 
 def test_new_machine_at_a_new_address_replaces_the_member(site):
-    assert site.recognize(c1=1, w1=4, w2=3) == recognition.Recognition(replaced=frozenset({"w1"}))
+    replaced = frozenset({"w1"})
+    assert site.recognize(c1=1, w1=4, w2=3) == recognition.Recognition(
+        replaced=replaced, still_running=replaced
+    )
+    shutil.rmtree(site.disk(2))
+    assert site.recognize(c1=1, w1=4, w2=3) == recognition.Recognition(replaced=replaced)
+
+
+def test_copy_without_a_kubelet_is_rejected_under_a_new_name(site):
+    shutil.copytree(site.disk(1) / "pki/etcd", site.disk(4) / "pki/etcd")
+    with pytest.raises(errors.MachineError, match=r"w9: the machine at 127\.0\.1\.4 is c1 or a copy"):
+        site.recognize(c1=1, w1=2, w2=3, w9=4)
+
+
+def test_member_without_data_does_not_keep_lost_members_in_the_cluster(site):
+    members.record_members(site.state, site.inventory(c1=1, c2=4, w1=2, w2=3))
+    recognized = site.recognize(c1=1, w1=2, w2=3)
+    assert recognized.lost == {"c2"} and "no data on c1" in recognized.loss
+    found = site.facts(c1=1, w1=2, w2=3)
+    found["c1"] = msgspec.structs.replace(found["c1"], settings=(facts.FoundFile("etcd", "/var/lib/etcd"),))
+    assert not recognition.recognize(site.inventory(c1=1, w1=2, w2=3), site.state, found).lost
 
 
 def test_members_that_swapped_addresses_are_unpinned_once_and_pinned_again_on_a_revert(site):
@@ -186,6 +207,10 @@ def test_new_machines_take_over_only_when_asked_and_keep_the_cas(site, name):
 
     ca = (site.state.pki_dir / "ca.crt").read_text()
     context = msgspec.structs.replace(context, start_empty=True)
+    limited = msgspec.structs.replace(context, scope=selection.Scope(limit=frozenset({name})))
+    with pytest.raises(errors.UsageError, match="--limit cannot be used"):
+        new_machines.accept_losses(limited, inventory, site.facts(**slots), recognized, {name})
+    assert len(members.read(site.state)) == 3
     new_machines.accept_losses(context, inventory, site.facts(**slots), recognized, {name})
     pki.run(inventory, site.state, NOW)
     assert not members.read(site.state) and (site.state.pki_dir / "ca.crt").read_text() == ca
