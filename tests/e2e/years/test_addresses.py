@@ -3,9 +3,13 @@
 import pytest
 import yaml
 
+from kubeforge.stages.provision.local import network as local_network
 from kubeforge.stages.provision.local import podman_containers
 from tests.e2e.cluster import ON_THIS_DISK, ROLLOUT_SECONDS, run
 from tests.e2e.years import aged_cluster
+from tests.support import egress
+
+OTHER_PREFIX = "10.83.18"
 
 
 class Network:
@@ -24,7 +28,8 @@ class Network:
         for name in addresses:
             self._at_console(name, f"ip address del {self.addresses[name]}/24 dev eth0")
         for name, address in addresses.items():
-            script = f"ip address add {address}/24 dev eth0; ip route replace default via {self.prefix}.1"
+            router = f"{address.rpartition('.')[0]}.1"
+            script = f"ip address add {address}/24 dev eth0; ip route replace default via {router}"
             self._at_console(name, script)
         self.addresses |= addresses
         # Neighbors would keep sending to an address's previous owner for a while.
@@ -32,12 +37,14 @@ class Network:
         for name in self.addresses:
             self._at_console(name, "ip neighbour flush dev eth0")
 
-    def renumber(self, **numbers):
-        self.assign({name: f"{self.prefix}.{number}" for name, number in numbers.items()})
+    def renumber(self, prefix="", **numbers):
+        self.assign({name: f"{prefix or self.prefix}.{number}" for name, number in numbers.items()})
         inventory = yaml.safe_load(self.original)
         variables = inventory["all"]["vars"]
         del variables["kubeforge"]["provider"], variables["kubeforge"]["local"]
         variables["kubeforge"]["cgroup_driver"] = "cgroupfs"
+        if prefix and "metal_load_balancer" in variables["kubeforge"]:
+            variables["kubeforge"]["metal_load_balancer"]["addresses"] = [f"{prefix}.100-{prefix}.119"]
         variables["kubelet"] = ON_THIS_DISK
         variables["ansible_ssh_private_key_file"] = str(self.cluster.state / "machines/id_ed25519")
         for group in inventory["all"]["children"].values():
@@ -98,3 +105,19 @@ def test_up_follows_machines_to_new_addresses(aged, network):
 
     network.restore()
     apply_and_check(network, checksum, uids)
+
+
+def test_up_follows_all_machines_to_another_subnet(aged, network):
+    cluster, checksum = aged
+    uids, bridge = node_uids(cluster), local_network.Network(cluster=cluster.name, subnet="").bridge_name
+    run("ip", "address", "add", f"{OTHER_PREFIX}.1/24", "dev", bridge)
+    egress.restrict_egress(cluster.name, f"{network.prefix}.0/24,{OTHER_PREFIX}.0/24")
+    try:
+        numbers = {name: address.rpartition(".")[2] for name, address in cluster.addresses.items()}
+        network.renumber(OTHER_PREFIX, **numbers)
+        apply_and_check(network, checksum, uids)
+        network.restore()
+        apply_and_check(network, checksum, uids)
+    finally:
+        run("ip", "address", "delete", f"{OTHER_PREFIX}.1/24", "dev", bridge)
+        egress.restrict_inventory(cluster.settings, mirror=True)
