@@ -196,6 +196,9 @@ class GatewayApiController:
                 port_of=gateway_api.node_port_resolver(services) if is_balanced else None,
                 refused_hosts=self._host_records.refused,
                 ingress_ports=ingress_classes.read(self._ingress_class_informer.lister.list()).ports,
+                reserved_ports=ingress_classes.read(
+                    self._ingress_class_informer.lister.list()
+                ).reserved_ports,
             ),
         )
         nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list(), self._placement.nodes)

@@ -31,7 +31,7 @@ from control_plane.lib.gateway import (
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States, sort_key
 from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
 from control_plane.lib.gateway.host_ownership import HostUse
-from control_plane.lib.gateway.ingress_classes import STANDARD_PORTS
+from control_plane.lib.gateway.ingress_classes import DEFAULT_RESERVED_PORTS, STANDARD_PORTS
 from control_plane.lib.gateway.listeners import Listener
 from control_plane.lib.gateway.model import (
     ANY,
@@ -78,6 +78,7 @@ class Cluster(msgspec.Struct, frozen=True):
     refused_hosts: frozenset[HostUse] = frozenset()
     has_exclusive_hosts: bool = False
     ingress_ports: tuple[int, int] = STANDARD_PORTS
+    reserved_ports: tuple[range, ...] = DEFAULT_RESERVED_PORTS
 
 
 class ListenerSetVerdict(msgspec.Struct, frozen=True):
@@ -265,7 +266,9 @@ class _Planner:
     def plan(self) -> Outcome:
         gateways = managed_gateways(self._cluster.objects)
         served_kinds = frozenset(route.kind for route in kinds.ROUTES if route in self._cluster.objects)
-        ports = listeners.Ports(self._cluster.port_of, self._cluster.ingress_ports)
+        ports = listeners.Ports(
+            self._cluster.port_of, self._cluster.ingress_ports, self._cluster.reserved_ports
+        )
         over_budget = route_budget.refused_listener_owners(
             _listener_owners(self._cluster.objects),
             self._cluster.secrets,

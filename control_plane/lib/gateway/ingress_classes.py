@@ -28,6 +28,9 @@ AUTH_URL_HOSTS = "kubeforge.io/auth-url-hosts"
 #: The ports on which HAProxy serves HTTP and HTTPS, such as ``8080,8443``.
 PORTS = "kubeforge.io/ports"
 STANDARD_PORTS = (80, 443)
+#: The nodes' ports that listeners cannot have, such as ``4443,30000-32767``. It includes the NodePorts.
+RESERVED_PORTS = "kubeforge.io/reserved-ports"
+DEFAULT_RESERVED_PORTS = (range(30000, 32768),)
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -44,6 +47,7 @@ class Classes(msgspec.Struct, frozen=True):
     auth_url_hosts: frozenset[str] | None = None
     """None if an ``auth-url`` can name any host."""
     ports: tuple[int, int] = STANDARD_PORTS
+    reserved_ports: tuple[range, ...] = DEFAULT_RESERVED_PORTS
 
 
 def read(classes: Iterable[Object]) -> Classes:
@@ -73,7 +77,13 @@ def read(classes: Iterable[Object]) -> Classes:
         annotation_items(SHARED_HOSTS),
         annotation_items(AUTH_URL_HOSTS) if annotation_value(RESTRICT_AUTH_URLS) == "true" else None,
         _parse_ports(annotation_value(PORTS)),
+        _parse_ranges(annotation_value(RESERVED_PORTS)) or DEFAULT_RESERVED_PORTS,
     )
+
+
+def _parse_ranges(text: str) -> tuple[range, ...]:
+    matches = (re.fullmatch("([0-9]{1,5})(?:-([0-9]{1,5}))?", part.strip()) for part in text.split(","))
+    return tuple(range(int(match[1]), int(match[2] or match[1]) + 1) for match in matches if match)
 
 
 def _parse_ports(text: str) -> tuple[int, int]:

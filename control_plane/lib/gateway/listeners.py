@@ -6,7 +6,7 @@ Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go and listenerset_types.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -16,7 +16,7 @@ from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.lib.gateway.client_certificates import PortValidation, Validations
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState, States
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
-from control_plane.lib.gateway.ingress_classes import STANDARD_PORTS
+from control_plane.lib.gateway.ingress_classes import DEFAULT_RESERVED_PORTS, STANDARD_PORTS
 from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.model import ANY, ClientValidation
 from control_plane.lib.gateway.references import Owner, Problem, References
@@ -29,7 +29,6 @@ _PROTOCOLS: dict[tuple[str, str], tuple[Protocol, tuple[str, ...]]] = {
     ("TLS", "Terminate"): ("terminate", ("TLSRoute",)),
     ("TCP", ""): ("tcp", ("TCPRoute",)),
 }
-_NODE_PORTS = range(30000, 32768)
 _RESERVED_HOST_PORTS = {22, 111, *range(2379, 2382), 6443, *range(10248, 10270)}
 """The ports of node services. Binding one would break either that service or HAProxy."""
 
@@ -94,14 +93,16 @@ class Ports:
 
     ``dedicated_port`` provides it if each Gateway has its own address. Otherwise all Gateways share the node
     addresses, ports 80 and 443 also serve Ingresses, and the oldest Gateway sets a port's protocol.
-    HAProxy serves those two on ``ingress_ports``.
+    HAProxy serves those two on ``ingress_ports``. The nodes need ``node_ports`` for other purposes.
     """
 
     def __init__(
         self,
         dedicated_port: Callable[[ObjectKey, int], int] | None,
         ingress_ports: tuple[int, int] = STANDARD_PORTS,
+        node_ports: Sequence[range] = DEFAULT_RESERVED_PORTS,
     ) -> None:
+        self._node_ports = node_ports
         self._get_dedicated_port = dedicated_port
         self._moved_ports = dict(zip(STANDARD_PORTS, ingress_ports, strict=True))
         self._reserved_ports: dict[int, tuple[Protocol, ClientValidation | None]] = {
@@ -118,7 +119,7 @@ class Ports:
         """
         if self._get_dedicated_port is not None:
             return self._get_dedicated_port(gateway, port)
-        if port in _NODE_PORTS or port in _RESERVED_HOST_PORTS:
+        if port in _RESERVED_HOST_PORTS or any(port in ports for ports in self._node_ports):
             raise Problem("PortUnavailable", f"port {port} is reserved for the nodes' own services")
         for standard_port, moved_port in self._moved_ports.items():
             if port == moved_port != standard_port:

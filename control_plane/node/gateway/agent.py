@@ -253,6 +253,7 @@ class Agent:
             rejected=rejected_uids,
             has_exclusive_hosts=ingress_classes.read(classes).exclusive_hosts,
             ingress_ports=ingress_classes.read(classes).ports,
+            reserved_ports=ingress_classes.read(classes).reserved_ports,
         )
 
         def compile_objects() -> Plan:

@@ -18,7 +18,7 @@ from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
 from kubeforge.config import dns, node_storage, software
-from kubeforge.inventory import hybrid, model, upstream
+from kubeforge.inventory import hybrid, model, reserved_ports, upstream
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.builtin_objects import csi, ownership, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
@@ -199,12 +199,17 @@ def template_values(
         "node_storage_classes": sorted(set(storage.classes) - {node_storage.CLASS}),
         "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
         "node_storage_default_snapshots": not has_default_snapshots,
-        "class_annotations": settings.gateway.class_annotations if settings.gateway.enabled else {},
+        "class_annotations": _class_annotations(inventory) if settings.gateway.enabled else {},
         "scrape_targets": scrape_targets.enabled_scrape_targets(inventory),
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
         "optional": optional_features,
     }
+
+
+def _class_annotations(inventory: model.Inventory) -> dict[str, str]:
+    reserved = {"kubeforge.io/reserved-ports": reserved_ports.for_listeners(inventory)}
+    return inventory.settings.gateway.class_annotations | reserved
 
 
 def has_default_storage_class(classes: Iterable[Object]) -> bool:

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -133,6 +134,7 @@ def test_removed_keys_leave_objects_of_an_earlier_release(cluster: Cluster) -> N
         assert not {"overhead", "scheduling"} & set(cluster.get(_RUNTIME))
         assert cluster.get(_CLASS)["metadata"]["annotations"] == {
             "kubeforge.io/also-serves": "nginx",
+            "kubeforge.io/reserved-ports": mock.ANY,
             "example.com/note": attempt,
         }
         assert cluster.get(_COREDNS)["metadata"]["generation"] == coredns["metadata"]["generation"]

@@ -9,12 +9,16 @@ import msgspec
 import pytest
 import yaml
 
+from control_plane.api.meta import ObjectKey
 from control_plane.cloud_controller_manager.providers.metal import config as metal_config
+from control_plane.lib.gateway import ingress_classes, listeners
+from control_plane.lib.gateway.references import Problem
 from kubeforge import errors
 from kubeforge.config import network_plugins
 from kubeforge.inventory import dns_port, load, model
 from kubeforge.inventory.features import table as features
 from kubeforge.operations.migration import interface, schedule
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.converge import variables
 from kubeforge.stages.preflight import facts, port_conflicts
 from kubeforge.state import identity
@@ -144,3 +148,21 @@ def test_services_on_node_addresses_leave_the_clusters_ports_alone(tmp_path: Pat
     assert reserved.isdisjoint({("TCP", 80), ("TCP", 53), ("UDP", 53), ("UDP", 443)})
     assert values["kubeforge_gateway"]["mode"] == "nodes"
     assert not features.machines_with(inventory, "metal-load-balancer")
+
+
+def test_listeners_cannot_have_the_ports_of_the_gateways_nodes(tmp_path):
+    inventory = inventory_with(tmp_path, gateway={"enabled": True}, node_port_range="20000-20999")
+    annotations = manifests.template_values(inventory, b"", "", "")["class_annotations"]
+    classes = ingress_classes.read(
+        [
+            {
+                "metadata": {"name": "a", "annotations": annotations},
+                "spec": {"controller": "kubeforge.io/gateway"},
+            }
+        ]
+    )
+    ports, gateway = listeners.Ports(None, classes.ports, classes.reserved_ports), ObjectKey("ns", "web")
+    for port in (22, 4443, 10253, 20000, 20999):
+        with pytest.raises(Problem, match="is reserved"):
+            ports.assign_port(gateway, port, "http", None)
+    assert [ports.assign_port(gateway, port, "http", None) for port in (80, 53, 30080)] == [80, 53, 30080]
