@@ -6,7 +6,6 @@ Source: net/http/pprof, k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import sys
 from collections.abc import Mapping, Sequence
@@ -75,7 +74,7 @@ class Debug:
             return DebugResponse(200, page.encode(), "text/html; charset=utf-8", (_NOSNIFF,))
         if name not in _PROFILES:
             return _text_response(404, "Unknown profile\n", _NOSNIFF)
-        from control_plane.component_base import profile
+        from control_plane.component_base import garbage_collection, profile
 
         match name:
             case "cmdline":
@@ -84,7 +83,7 @@ class Debug:
                 return _text_response(200, profile.dump_task_stacks())
             case "heap":
                 if (query.get("gc") or ["0"])[0] not in ("", "0"):
-                    gc.collect()
+                    garbage_collection.collect_everything()
                 return _text_response(200, await asyncio.to_thread(profile.heap_report))
         return await self._serve_cpu_profile(query, time_limit)
 

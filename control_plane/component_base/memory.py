@@ -19,27 +19,28 @@ from pathlib import Path
 from typing import Final
 
 from control_plane.api import memo
+from control_plane.component_base import garbage_collection
 
-#: Long-lived caches are made of containers that never form cycles: a full collection over them costs much
-#: and frees nothing, so the oldest generation is collected rarely. The middle one is collected often, because
-#: each object passes through it only once, and the stall grows with the number that have gathered there.
-GC_THRESHOLDS: Final = (20_000, 4, 400)
+#: The middle generation is collected often, because each object passes through it only once, and the stall
+#: grows with the number that have gathered there. ``garbage_collection`` takes care of the oldest one.
+GC_THRESHOLDS: Final = (20_000, 1, 400)
 INTERVAL: Final = 60.0
 #: Seconds before each release in which the process must be idle too, because a burst may have just begun.
 _LAST_MOMENT: Final = 1.0
 #: The share of the time spent on a CPU or waiting for one, below which the process can refill its caches.
 _IDLE_CPU_SHARE: Final = 0.1
-#: With more objects than this, a full garbage collection stalls the event loop for over 0.1 s on a free CPU.
-_MAX_OBJECTS: Final = 1_000_000
 #: By how much the number of objects must have changed, so that a steady process keeps its caches.
 _MIN_OBJECT_COUNT_CHANGE: Final = 0.02
 #: A process that is never idle releases memory after this many intervals, or it would grow for hours.
 _MAX_BUSY_INTERVALS: Final = 10
 #: After this many intervals, a collection is due even without new objects: a few can hold large buffers.
 _MAX_UNCOLLECTED_INTERVALS: Final = 10
-#: An overload can last for ever, so that collection does not wait if the process has gained fewer objects
-#: than this since its start. Those of the start are frozen, and cost nothing.
-_MAX_GAINED_OBJECTS_UNDER_OVERLOAD: Final = 250_000
+#: The intervals between two full collections, which free frozen cycles and can take long: in an idle
+#: process, in any process, and in one that has grown by ``_SUSPICIOUS_GROWTH`` since it settled.
+_FULL_WHEN_IDLE, _FULL_AT_THE_LATEST, _FULL_WHEN_GROWN = 6 * 60, 24 * 60, 60
+_SUSPICIOUS_GROWTH: Final = 1.5
+#: The intervals after its start or a full collection in which a process fills its caches.
+_SETTLING_INTERVALS: Final = 10
 _malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
@@ -92,10 +93,10 @@ class IdleMemoryReleaser:
         self._cpu_clock, self._wait_clock = cpu_clock, wait_clock
         self._count_allocations, self._machine_load = objects, machine_load
         self._last_busy_seconds, self._last_object_count = self._busy_seconds(), objects()
-        self._initial_object_count = self._last_object_count
+        self._settled_object_count = self._last_object_count
+        self._pause_limiter = garbage_collection.PauseLimiter()
         self._busy_seconds_before_last_moment: float | None = None
-        self._is_collection_due = False
-        self._busy_intervals = self._uncollected_intervals = 0
+        self._busy_intervals = self._uncollected_intervals = self._intervals_since_full_collection = 0
 
     def _busy_seconds(self) -> float:
         return self._cpu_clock() + self._wait_clock()
@@ -115,30 +116,39 @@ class IdleMemoryReleaser:
     def release_if_idle(self) -> None:
         """Clears caches and frees memory if the process was idle or long busy. Called once per interval."""
         self._uncollected_intervals += 1
-        if not self._was_idle():
+        was_idle = self._was_idle()
+        self._collect_everything_if_due(was_idle)
+        if not was_idle:
             self._last_object_count = -1  # The count is always 0 with PYTHONMALLOC=malloc.
             self._busy_intervals += 1
             if self._busy_intervals < _MAX_BUSY_INTERVALS:
                 return
         self._busy_intervals = 0
         objects = self._count_allocations()
-        if abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects:
+        has_changed = abs(objects - self._last_object_count) > _MIN_OBJECT_COUNT_CHANGE * objects
+        if has_changed:
             memo.clear_all_caches()
-            self._last_object_count = objects = self._count_allocations()
-            self._is_collection_due = True
-        # A collection cannot pause, and it takes as many times longer as there are threads for each CPU.
-        is_overdue = self._uncollected_intervals >= _MAX_UNCOLLECTED_INTERVALS
-        is_small = objects - self._initial_object_count < _MAX_GAINED_OBJECTS_UNDER_OVERLOAD
-        slowdown = 1.0 if is_overdue and is_small else max(1.0, self._machine_load())
-        if (self._is_collection_due or is_overdue) and objects * slowdown < _MAX_OBJECTS:
+        if has_changed or self._uncollected_intervals >= _MAX_UNCOLLECTED_INTERVALS:
             gc.collect()
-            self._uncollected_intervals = 0
-            self._last_object_count, self._is_collection_due = self._count_allocations(), False
+            self._uncollected_intervals, self._last_object_count = 0, self._count_allocations()
         trim_malloc_heap()
+
+    def _collect_everything_if_due(self, was_idle: bool) -> None:
+        intervals = self._intervals_since_full_collection = self._intervals_since_full_collection + 1
+        if intervals == _SETTLING_INTERVALS:
+            self._settled_object_count = self._count_allocations()
+        if intervals < _FULL_WHEN_GROWN or not self._pause_limiter.has_frozen_objects:
+            return
+        # A collection takes as many times longer as there are threads for each CPU.
+        is_convenient = was_idle and self._machine_load() <= 1
+        has_grown = self._count_allocations() > _SUSPICIOUS_GROWTH * self._settled_object_count
+        if has_grown or intervals >= (_FULL_WHEN_IDLE if is_convenient else _FULL_AT_THE_LATEST):
+            garbage_collection.collect_everything()
+            self._intervals_since_full_collection = 0
 
     @contextlib.contextmanager
     def release_periodically(self) -> Iterator[None]:
-        """Sweeps within the block."""
+        """Releases memory, and keeps garbage collections short, within the block."""
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 
@@ -154,6 +164,7 @@ class IdleMemoryReleaser:
 
         timer = loop.call_later(INTERVAL - _LAST_MOMENT, begin_last_moment)
         try:
-            yield
+            with self._pause_limiter.limit_pauses():
+                yield
         finally:
             timer.cancel()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import logging
 import math
 import sys
@@ -20,6 +19,8 @@ from types import FrameType
 from typing import Final
 
 from prometheus_client import Gauge, Histogram
+
+from control_plane.component_base.garbage_collection import PauseLimiter
 
 log = logging.getLogger(__name__)
 
@@ -78,13 +79,13 @@ class Monitor:
         self._stall_cause = (0.0, "")
         self._logged_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
-        self._last_collection_count = _count_large_collections()
+        self._last_collection_count = PauseLimiter.large_collection_count
 
     def record_heartbeat(self) -> float:
         """Records how late this call is. Returns the seconds until the next call is due."""
         now, cpu = self._clock(), self._cpu_clock()
         delay, cpu_seconds = now - self._heartbeat_due_at, cpu - self._last_cpu_seconds
-        collection_count = _count_large_collections()
+        collection_count = PauseLimiter.large_collection_count
         if delay >= MIN_COUNTED_SECONDS:
             STALLS.observe(delay)
             CPU_STALLS.observe(min(delay, cpu_seconds))
@@ -162,10 +163,6 @@ class Monitor:
             stop_event.set()
             if self._timer is not None:
                 self._timer.cancel()
-
-
-def _count_large_collections() -> int:
-    return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
 def _describe_worker_threads(frames: dict[int, FrameType]) -> list[str]:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import threading
 
 import pytest
 from prometheus_client import REGISTRY
 
 from control_plane.component_base import stalls
+from control_plane.component_base.garbage_collection import PauseLimiter
 
 
 class Clocks:
@@ -106,14 +108,15 @@ async def test_unfinished_tasks_are_counted() -> None:
         assert REGISTRY.get_sample_value("kubeforge_event_loop_tasks") == before
 
 
-@pytest.mark.parametrize(("generation", "is_named"), [(0, False), (1, True), (2, True)])
+@pytest.mark.parametrize(("seconds", "is_named"), [(0.05, False), (0.3, True)])
 async def test_large_garbage_collection_is_named(
-    caplog: pytest.LogCaptureFixture, generation: int, is_named: bool
+    caplog: pytest.LogCaptureFixture, seconds: float, is_named: bool
 ) -> None:
     clocks = Clocks()
     gc.collect(1)  # Python is then far from starting one of its own.
     monitor = clocks.monitor()
-    gc.collect(generation)
+    with PauseLimiter(itertools.count(0, seconds).__next__).limit_pauses():
+        gc.collect(0)
     clocks.wall, clocks.cpu = 101.0, 100.4
     monitor.record_heartbeat()
     assert ("CPU): a large garbage collection, and " in caplog.text) is is_named

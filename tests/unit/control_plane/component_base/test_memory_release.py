@@ -9,7 +9,7 @@ import weakref
 import pytest
 
 from control_plane.api import memo
-from control_plane.component_base import memory
+from control_plane.component_base import garbage_collection, memory
 from control_plane.lib.http.client import Pool
 
 
@@ -31,35 +31,57 @@ def test_idle_memory_release_clears_caches_after_allocation_burst():
 
 
 class Process:
-    """A process after a burst of allocations, whose garbage collections are counted."""
+    """A process after a burst of allocations. ``full_collections`` has the minute of each."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, has_frozen_objects: bool = True) -> None:
         self.cpu, self.waited, self.load, self.objects, self.collections = 0.0, 0.0, 1.0, 400_000, 0
+        self.minute, self.full_collections = 0, []
         monkeypatch.setattr(memory.gc, "collect", self._collect)
+        monkeypatch.setattr(memory, "trim_malloc_heap", lambda: None)
+        monkeypatch.setattr(
+            garbage_collection, "collect_everything", lambda: self.full_collections.append(self.minute)
+        )
         self.releaser = memory.IdleMemoryReleaser(
             lambda: self.cpu, lambda: self.objects, lambda: self.waited, lambda: self.load
         )
+        self.releaser._pause_limiter.has_frozen_objects = has_frozen_objects
         self.objects = 600_000
 
     def _collect(self) -> None:
         self.collections += 1
 
+    def run(self, minutes: int, *, cpu: float = 0, growth: int = 0) -> None:
+        for _ in range(minutes):
+            self.minute, self.cpu, self.objects = self.minute + 1, self.cpu + cpu, self.objects + growth
+            self.releaser.release_if_idle()
+
 
 @pytest.mark.parametrize("cause", ["starved", "burst-just-began", "busy-machine"])
-def test_garbage_collection_waits_until_an_overload_is_over(monkeypatch, cause):
+def test_full_collection_waits_until_an_overload_is_over(monkeypatch, cause):
     process = Process(monkeypatch)
+    process.run(359)
     process.waited += 30 if cause == "starved" else 0
     process.load = 4 if cause == "busy-machine" else 1
     process.releaser.begin_last_moment()
-    process.cpu += 0.9 if cause == "burst-just-began" else 0.1
-    process.releaser.release_if_idle()
-    assert process.collections == 0
-
+    process.run(1, cpu=0.9 if cause == "burst-just-began" else 0.1)
     process.load = 1
-    for _ in range(2):
-        process.releaser.begin_last_moment()
-        process.releaser.release_if_idle()
-        assert process.collections == 1
+    process.run(2)
+    assert process.full_collections == [361]
+
+
+@pytest.mark.parametrize(
+    ("cpu", "growth", "has_frozen_objects", "minutes"),
+    [
+        pytest.param(0, 0, True, [360, 720, 1080, 1440], id="idle"),
+        pytest.param(30, 0, True, [1440], id="busy"),
+        pytest.param(30, 1000, True, [316, 790], id="growing"),
+        pytest.param(0, 1000, False, [], id="nothing-frozen"),
+    ],
+)
+def test_full_collections_are_rare(monkeypatch, cpu, growth, has_frozen_objects, minutes):
+    process = Process(monkeypatch, has_frozen_objects=has_frozen_objects)
+    process.run(1500, cpu=cpu, growth=growth)
+    assert process.full_collections == minutes
 
 
 async def test_release_timer_repeats_and_reads_the_kernels_statistics(monkeypatch):
@@ -111,21 +133,11 @@ def test_process_that_is_never_idle_releases_memory_every_ten_minutes(monkeypatc
     assert cleared_after == [10, 20] and process.collections == 2
 
 
-@pytest.mark.parametrize(
-    ("load", "objects", "collections"),
-    [
-        pytest.param(20, 600_000, 2, id="overloaded-machine"),
-        pytest.param(1, 400_000, 2, id="steady-object-count"),
-        pytest.param(1, 900_000, 3, id="large"),
-        pytest.param(20, 900_000, 0, id="large-on-an-overloaded-machine"),
-        pytest.param(1, 2_000_000, 0, id="too-large"),
-    ],
-)
-def test_idle_process_collects_garbage_every_ten_minutes(monkeypatch, load, objects, collections):
+@pytest.mark.parametrize(("objects", "collections"), [(400_000, 2), (20_000_000, 3)])
+def test_idle_process_collects_garbage_after_a_burst_and_every_ten_minutes(monkeypatch, objects, collections):
     process = Process(monkeypatch)
-    process.load, process.objects = load, objects
-    for _ in range(25):
-        process.releaser.release_if_idle()
+    process.load, process.objects = 20, objects
+    process.run(25)
     assert process.collections == collections
 
 
@@ -145,4 +157,4 @@ def test_growing_cache_is_examined_in_small_collections():
     finally:
         gc.callbacks.remove(record)
         gc.set_threshold(*previous_thresholds)
-    assert max(examined) < 150_000
+    assert max(examined) < 90_000

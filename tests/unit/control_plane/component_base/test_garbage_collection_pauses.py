@@ -1,0 +1,115 @@
+"""A service's routine garbage collections examine few objects, and frozen cycles are freed in the end.
+
+Each scenario runs in a new process, because freezing affects the whole interpreter. There, a collection takes
+one microsecond for each object that it examines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import gc
+import multiprocessing
+import weakref
+from concurrent import futures
+
+import pytest
+
+from control_plane.component_base import garbage_collection, memory
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.itself = self
+
+
+async def _run_like_a_service(scenario):
+    examined = []
+
+    def record(phase, info):
+        if phase == "stop":
+            examined.append(counts.pop())
+        else:
+            counts.append(sum(len(gc.get_objects(number)) for number in range(info["generation"] + 1)))
+
+    counts = []
+    garbage_collection.PauseLimiter = functools.partial(
+        garbage_collection.PauseLimiter, lambda: sum(examined) / 1e6
+    )
+    garbage_collection._CPU_SECONDS_BETWEEN_COLLECTIONS = 0
+    garbage_collection._BUSY_INTERVAL = garbage_collection._IDLE_INTERVAL = 0
+    gc.set_threshold(*memory.GC_THRESHOLDS)
+    gc.freeze()
+    gc.callbacks.append(record)
+    releaser = memory.IdleMemoryReleaser(lambda: 0.0, lambda: 900_000, lambda: 0.0, lambda: 1.0)
+    with releaser.release_periodically():
+        return await scenario(releaser, examined)
+
+
+def _run(scenario):
+    return asyncio.run(_run_like_a_service(scenario))
+
+
+def run_in_new_process(scenario):
+    with futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        return process.submit(_run, scenario).result()
+
+
+def _pass_minutes(releaser, minutes):
+    for _ in range(minutes):
+        releaser.release_if_idle()
+
+
+async def grow_cache(releaser, examined):
+    cache = [[] for _ in range(500_000)]
+    _pass_minutes(releaser, 10)
+    return len(cache), max(examined)
+
+
+async def replace_cache(releaser, examined):
+    cache = [{"items": []} for _ in range(250_000)]
+    for index in range(len(cache)):
+        cache[index] = {"items": []}
+        if index % 2000 == 0:
+            await asyncio.sleep(0)
+    _pass_minutes(releaser, 10)
+    return 2 * len(cache), max(examined)
+
+
+@pytest.mark.parametrize("scenario", [grow_cache, replace_cache])
+def test_routine_collections_examine_a_small_part_of_a_large_cache(scenario):
+    objects, most_examined = run_in_new_process(scenario)
+    assert most_examined < objects / 5
+
+
+async def drop_cycle(cache_size, releaser, examined):
+    """Returns the minute in which a cycle is freed that was as old as the cache."""
+    cycle = Cycle()
+    cache, reference = [[] for _ in range(cache_size)], weakref.ref(cycle)
+    gc.collect()
+    del cycle, cache
+    for minute in range(1, 400):
+        releaser.release_if_idle()
+        if reference() is None:
+            return minute
+    return None
+
+
+@pytest.mark.parametrize(("cache_size", "minute"), [(1000, 10), (100_000, 360)], ids=["small", "frozen"])
+def test_long_lived_cycle_is_freed(cache_size, minute):
+    assert run_in_new_process(functools.partial(drop_cycle, cache_size)) == minute
+
+
+async def serve_requests_with_cycles(releaser, examined):
+    """Returns how many objects are frozen after requests whose cycles each outlive a collection."""
+    frozen_before = gc.get_freeze_count()
+    for _ in range(200):
+        request = [Cycle() for _ in range(500)]
+        await asyncio.sleep(0)
+        del request
+    return gc.get_freeze_count() - frozen_before, sum(examined)
+
+
+def test_cycles_of_finished_requests_are_not_frozen():
+    frozen, examined = run_in_new_process(serve_requests_with_cycles)
+    assert frozen <= 0 and examined > 50_000
