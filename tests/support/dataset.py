@@ -92,24 +92,20 @@ class Dataset:
                 remaining -= length
                 yield _helm_secret(NAMESPACES[index % len(NAMESPACES)], release, revision, length, rng)
 
-    def pods(self, replicas: int = 1) -> Iterator[Object]:
+    def pods(self) -> Iterator[Object]:
         """Running pods of ReplicaSets. The API server drops ``status`` when it creates one.
 
-        By default each pod has a template of its own, so that no cache can serve one pod from another.
+        Each pod has a template of its own, so that no cache can serve one pod from another.
         """
         rng = self._seeded_random("pods")
         count = self._scaled_count(PODS)
         nodes = max(1, count // _PODS_PER_NODE)
-        for first in range(0, count, replicas):
-            app, product = f"{rng.choice(_WORDS)}-{first // replicas}", first // _PODS_PER_PRODUCT
-            template_hash, owner_uid = _random_suffix(rng, 10), _uid(rng)
-            template_seed = rng.getrandbits(32)
-            for index in range(first, min(first + replicas, count)):
-                metadata = _pod_metadata(app, f"product-{product}", template_hash, owner_uid)
-                metadata["name"] = f"{metadata['generateName']}{_random_suffix(rng, 3)}{index - first:02d}"
-                metadata["namespace"] = NAMESPACES[product % len(NAMESPACES)]
-                spec = _pod_spec(app, random.Random(template_seed))
-                yield _pod(metadata, spec, index % nodes, _pod_address(index), rng)
+        for index in range(count):
+            app, product = f"{rng.choice(_WORDS)}-{index}", index // _PODS_PER_PRODUCT
+            metadata = _pod_metadata(app, f"product-{product}", _random_suffix(rng, 10), _uid(rng))
+            metadata["name"] = f"{metadata['generateName']}{_random_suffix(rng, 5)}"
+            metadata["namespace"] = NAMESPACES[product % len(NAMESPACES)]
+            yield _pod(metadata, _pod_spec(app, rng), index % nodes, _pod_address(index), rng)
 
     def crds(self) -> Iterator[Object]:
         """CRDs in groups of ten. One in twenty has a schema of several hundred kilobytes."""
