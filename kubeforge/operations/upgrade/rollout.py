@@ -38,6 +38,8 @@ POLL = 0.5
 OBSERVE_SECONDS = 10.0
 WATCH_KUBELET = 20.0
 """Seconds for which the first machine is watched. A kubelet checks for pressure and reports every 10 s."""
+_HEARTBEAT_SECONDS = 5.0
+"""A kubelet that has restarted usually reports within this time."""
 _POD_CRITICAL_UNITS = frozenset({"cluster-dns", "containerd", "kubelet", "kube-network", "kube-proxy"})
 _NON_NODE_FAILURE_REASONS = ("DeadlineExceeded", "Terminated", "NodeShutdown", "Preempting")
 """Reasons of failed pods that say nothing about the kubelet's configuration."""
@@ -199,6 +201,7 @@ class _HealthGate:
             checks,
             progress,
         )
+        self._created_at = waiting.now()
         self._is_strict = checks is None or checks.strict
         self._observe_seconds = (
             WATCH_KUBELET if "kubelet" in new_units else OBSERVE_SECONDS if new_units else 0.0
@@ -259,6 +262,9 @@ class _HealthGate:
         while not self._stopped.is_set():
             elapsed = waiting.now() - start_time
             findings = self._node_findings(at_start, stale_heartbeats)
+            if findings and stale_heartbeats and elapsed >= min(_HEARTBEAT_SECONDS, DEADLINE):
+                stale_heartbeats = self._of_restarted_kubelets(stale_heartbeats)
+                findings = self._node_findings(at_start, stale_heartbeats)
             if not findings and elapsed >= self._observe_seconds:
                 before, now = self._services_before_wave, self._read_services()
                 findings = list(health_gate.service_findings(before, now, known_problems)) or list(
@@ -278,6 +284,22 @@ class _HealthGate:
             # On a slow machine, the checks take CPU time from the services that are starting.
             waiting.sleep_sync((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
         raise wave_outcomes.Cancelled("the rollout has stopped at another machine")
+
+    def _of_restarted_kubelets(self, heartbeats: Mapping[str, str]) -> dict[str, str]:
+        """Omit the kubelets that have run throughout the wave, and so report only every few minutes.
+
+        A wave does not restart one that has started with its new files since the change was held back.
+        """
+        reports = self._read_services()
+        seconds = waiting.now() - self._created_at
+        undisturbed = {
+            name
+            for name, report in reports.items()
+            if (kubelet := report.services.get("kubelet"))
+            and not kubelet.problem
+            and kubelet.uptime > seconds
+        }
+        return {name: heartbeat for name, heartbeat in heartbeats.items() if name not in undisturbed}
 
     def has_unhealthy_nodes(self, at_start: health_gate.Health) -> bool:
         return bool(self._node_findings(at_start, {}))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Callable
 from concurrent import futures
@@ -199,6 +200,23 @@ class Machines:
 @pytest.fixture
 def machines(operator: AdminHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machines:
     return Machines(operator, tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("uptime", [0, 86400])
+def test_new_heartbeat_is_expected_only_from_a_kubelet_that_has_restarted(machines, monkeypatch, uptime):
+    """One that recovered from a crash loop after its change was held back needs no restart in its wave."""
+    report = service_health.Report(services={"kubelet": service_health.Service(uptime=uptime)})
+    monkeypatch.setattr(service_health, "read", lambda *_: report)
+    with contextlib.nullcontext() if uptime else pytest.raises(errors.VerifyError, match="has not reported"):
+        rollout.run(
+            machines.operator.state,
+            [Wave("workers", ("w1",))],
+            print,
+            ignore_progress,
+            "the rollout",
+            restarts_kubelet=["w1"],
+            checks=rollout.Checks(inventory=machines.inventory),
+        )
 
 
 def test_unhealthy_running_service_stops_rollout_but_not_rollback(
