@@ -5,6 +5,7 @@ Source: kubernetes/kubernetes pkg/apis/discovery/validation/validation.go.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,6 +21,9 @@ _MAX_ADDRESSES: Final = 100
 _MAX_PORTS: Final = 20_000
 _MAX_TOPOLOGY_LABELS: Final = 16
 _MAX_HINTS: Final = 8
+_OCTET: Final = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+#: Canonical addresses outside the /8 networks that contain forbidden ranges. Parsing takes ten times as long.
+_ORDINARY_IPV4: Final = re.compile(rf"(?!(?:0|127|169|224)\.)(?:{_OCTET}\.){{3}}{_OCTET}")
 
 
 def validate_endpoint_slice(obj: Object) -> list[FieldError]:
@@ -62,11 +66,11 @@ def _validate_endpoints(endpoints: Sequence[Object], address_type: str, field_er
         _validate_addresses(endpoint.get("addresses") or (), address_type, f"{path}.addresses", field_errors)
         if endpoint.get("nodeName") is not None:
             common.validate_dns_subdomain(endpoint["nodeName"], f"{path}.nodeName", field_errors)
-        topology = endpoint.get("deprecatedTopology") or {}
-        if len(topology) > _MAX_TOPOLOGY_LABELS:
+        if topology := endpoint.get("deprecatedTopology"):
             field_path = f"{path}.deprecatedTopology"
-            field_errors.append(errors.field_too_many(field_path, len(topology), _MAX_TOPOLOGY_LABELS))
-        objectmeta.validate_labels(topology, f"{path}.deprecatedTopology", field_errors)
+            if len(topology) > _MAX_TOPOLOGY_LABELS:
+                field_errors.append(errors.field_too_many(field_path, len(topology), _MAX_TOPOLOGY_LABELS))
+            objectmeta.validate_labels(topology, field_path, field_errors)
         if endpoint.get("hostname") is not None:
             common.validate_dns_label(endpoint["hostname"], f"{path}.hostname", field_errors)
         if endpoint.get("hints"):
@@ -81,6 +85,8 @@ def _validate_addresses(
     elif len(addresses) > _MAX_ADDRESSES:
         field_errors.append(errors.field_too_many(path, len(addresses), _MAX_ADDRESSES))
     for index, address in enumerate(addresses):
+        if address_type == "IPv4" and _ORDINARY_IPV4.fullmatch(address or ""):
+            continue
         item_path = f"{path}[{index}]"
         if address_type == "FQDN":
             for message in validation_names.is_fully_qualified_domain_name(address):
