@@ -139,6 +139,45 @@ def large_body_requests() -> Iterator[Request]:
         yield Request(f"Role with 4 x {length}", "POST", ROLES, body, JSON)
 
 
+def threshold_requests() -> Iterator[Request]:
+    """The most expensive bodies that stay on the event loop: in one piece (light), and in steps (paced)."""
+    pods, maps = f"{CORE}/pods?dryRun=All", f"{CORE}/configmaps?dryRun=All"
+    for size, objects, items, length in (("light", 195, 990, 32_000), ("paced", 495, 3990, 130_000)):
+        names = [f"k{index}" for index in range(items)]
+        containers = [{"name": name, "image": "i"} for name in names[:objects]]
+        terms = [{"key": name, "operator": "In", "values": ["a b"] * 4} for name in names[: items // 8]]
+        affinity = {
+            "requiredDuringSchedulingIgnoredDuringExecution": {
+                "nodeSelectorTerms": [{"matchExpressions": terms}]
+            }
+        }
+        limits = {f"example.com/{name}": f"{index}k" for index, name in enumerate(names)}
+        for name, path, fields in (
+            ("empty containers", pods, {"spec": {"containers": [{}] * objects}}),
+            ("containers", pods, {"spec": {"containers": containers}}),
+            ("resources", pods, {"spec": pod_spec(resources={"limits": limits})}),
+            ("affinity", pods, {"spec": {**pod_spec(), "affinity": {"nodeAffinity": affinity}}}),
+            ("quantity", pods, {"spec": pod_spec(resources={"limits": {"cpu": "1" * length + "x"}})}),
+            ("unknown fields", maps, dict.fromkeys(names, 0)),
+            ("labels", maps, {"metadata": {"name": "a", "labels": dict.fromkeys(names, "!")}}),
+        ):
+            yield Request(
+                f"{size} {name}", "POST", path, encode_json({"metadata": {"name": "a"}, **fields}), JSON
+            )
+        for name, spec in (
+            ("set", {"set": [*range(items)]}),
+            ("duration", {"duration": "1s" * (length // 2)}),
+        ):
+            yield Request(f"{size} {name}", "POST", f"{THINGS}?dryRun=All", custom_resource_body(spec), JSON)
+        rule = dict.fromkeys(("apiGroups", "resources", "verbs", "resourceNames"), names[: items // 4])
+        yield Request(
+            f"{size} Role", "POST", ROLES, encode_json({"metadata": {"name": "r"}, "rules": [rule]}), JSON
+        )
+        body = encode_json(build_deployment({"containers": containers}) | {"metadata": {"name": "applied"}})
+        path = f"{DEPLOYMENTS}/applied?dryRun=All&fieldManager=m"
+        yield Request(f"{size} apply", "PATCH", path, body, {"Content-Type": "application/apply-patch+yaml"})
+
+
 def patch_requests() -> Iterator[Request]:
     def build_patch_request(name: str, media: str, value: Any, query: str = "dryRun=All") -> Request:
         headers = {"Content-Type": f"application/{media}"}
@@ -176,5 +215,11 @@ def read_requests() -> Iterator[Request]:
 
 
 def all_requests() -> Iterator[Request]:
-    for group in (regex_backtracking_requests, large_body_requests, patch_requests, read_requests):
+    for group in (
+        regex_backtracking_requests,
+        large_body_requests,
+        threshold_requests,
+        patch_requests,
+        read_requests,
+    ):
         yield from group()

@@ -3,7 +3,9 @@
 There are two tools. Work that comes in small pieces, such as the items of a list, stays on the loop and
 pauses after each time slice (`Pacer`). Work on one large object runs in a worker thread (`offload`). A
 request that handles a large object is marked as heavy, and `run` and `run_coroutine` then send each of its
-CPU-bound steps to a worker. Other requests run those steps inline and pay nothing.
+CPU-bound steps to a worker. A hand-over to a worker and back costs more than most steps on an object of
+medium size, so such a request is paced: it runs its steps inline, and pauses between them. Other requests run
+those steps inline and pay nothing.
 
 Code in a worker must not use the event loop or change state that other requests share. Each user has at most
 one step in a worker at a time, so a user's requests wait behind each other and not in front of everybody.
@@ -40,6 +42,8 @@ _SWITCH_INTERVAL: Final = 0.0003
 _pool: Final = ThreadPoolExecutor(WORKERS, "heavy-request")
 #: The user of the current request if it is heavy.
 _heavy: Final[contextvars.ContextVar[str | None]] = contextvars.ContextVar("heavy_request", default=None)
+#: The time slices of the current request if it is paced.
+_pacer: Final[contextvars.ContextVar[Pacer | None]] = contextvars.ContextVar("request_pacer", default=None)
 
 
 class _PerUserSemaphore:
@@ -81,9 +85,14 @@ class _Queues:
         self.loop = loop
         self.step_semaphore = _PerUserSemaphore(1)
         self.body_bytes_semaphore = _PerUserSemaphore(limits.USER_BODY_BYTES)
+        self.body_bytes_by_task: dict[asyncio.Future[Any], tuple[str, int]] = {}
         self.time_slice_lock = asyncio.Lock()
         self._contender_count = 0
         self._switch_interval = sys.getswitchinterval()
+
+    def release_body_bytes(self, task: asyncio.Future[Any]) -> None:
+        if reservation := self.body_bytes_by_task.pop(task, None):
+            self.body_bytes_semaphore.release(*reservation)
 
     def adjust_contention(self, change: int) -> None:
         """Counts the steps in workers and the paced loops. While there are any, threads switch often."""
@@ -106,9 +115,11 @@ def _current_loop_queues() -> _Queues:
 
 
 def begin_request() -> None:
-    """Clears the mark, which a task inherits from the previous request on its connection."""
+    """Clears the marks, which a task inherits from the previous request on its connection."""
     if _heavy.get() is not None:
         _heavy.set(None)
+    if _pacer.get() is not None:
+        _pacer.set(None)
 
 
 def mark_request_heavy(user: str) -> None:
@@ -120,23 +131,44 @@ def is_request_heavy() -> bool:
     return _heavy.get() is not None
 
 
+def is_request_light() -> bool:
+    """Whether the request is neither heavy nor paced."""
+    return _heavy.get() is None and _pacer.get() is None
+
+
 async def admit_large_body(user: str, size: int) -> None:
     """Marks the request as heavy, and waits until the user has few enough other large bodies in memory.
     The body counts until the current task ends."""
     mark_request_heavy(user)
-    bodies, amount = _current_loop_queues().body_bytes_semaphore, min(size, limits.USER_BODY_BYTES // 2)
+    await _reserve_body_bytes(user, size)
+
+
+async def admit_medium_body(user: str, size: int) -> None:
+    """Like `admit_large_body`, but the request is paced. It can still become heavy."""
+    await _reserve_body_bytes(user, size)
+    _pacer.set(Pacer())
+
+
+async def _reserve_body_bytes(user: str, size: int) -> None:
+    queues, amount = _current_loop_queues(), min(size, limits.USER_BODY_BYTES // 2)
     task = asyncio.current_task()
     assert task is not None
-    await bodies.acquire(user, amount)
-    task.add_done_callback(lambda _: bodies.release(user, amount))
+    # Requests that kept their first reservation while they wait for a second could block each other forever.
+    queues.release_body_bytes(task)
+    await queues.body_bytes_semaphore.acquire(user, amount)
+    queues.body_bytes_by_task[task] = (user, amount)
+    task.add_done_callback(queues.release_body_bytes)
 
 
 async def run(function: Callable[P, T], *arguments: P.args, **kwargs: P.kwargs) -> T:
     """Calls `function` in a worker if the request is heavy, and inline otherwise."""
     user = _heavy.get()
-    if user is None:
-        return function(*arguments, **kwargs)
-    return await offload(user, function, *arguments, **kwargs)
+    if user is not None:
+        return await offload(user, function, *arguments, **kwargs)
+    pacer = _pacer.get()
+    if pacer is not None and pacer.is_pause_due:
+        await pacer.pause()
+    return function(*arguments, **kwargs)
 
 
 async def offload(user: str, function: Callable[P, T], /, *arguments: P.args, **kwargs: P.kwargs) -> T:
@@ -189,7 +221,16 @@ def await_on_loop(work: Awaitable[T]) -> Awaitable[T]:
 def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Like `run`, for a CPU-bound coroutine that only waits through `await_on_loop`."""
     user = _heavy.get()
-    return coroutine if user is None else _run_coroutine_in_worker(user, coroutine)
+    if user is not None:
+        return _run_coroutine_in_worker(user, coroutine)
+    pacer = _pacer.get()
+    return _run_after_pause(pacer, coroutine) if pacer is not None and pacer.is_pause_due else coroutine
+
+
+async def _run_after_pause(pacer: Pacer, coroutine: Coroutine[Any, Any, T]) -> T:
+    with contextlib.closing(coroutine):  # The request may be cancelled during the pause.
+        await pacer.pause()
+        return await coroutine
 
 
 async def _run_coroutine_in_worker(user: str, coroutine: Coroutine[Any, Any, T]) -> T:

@@ -1,9 +1,9 @@
-"""Reads the body of a write, decides whether the request is heavy, and applies the nesting limits."""
+"""Reads the body of a write, marks the request as paced or heavy, and applies the nesting limits."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar
+from typing import Final, NamedTuple, ParamSpec, TypeVar
 
 from control_plane.api import codec, limits, nesting
 from control_plane.api.meta import Object
@@ -15,11 +15,26 @@ from control_plane.apiserver.request import RequestContext
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: Bytes and items of an object that take at most a few dozen milliseconds to process on the event loop.
-_LIGHT_BYTES: Final = 32 * 1024
-_LIGHT_ITEMS: Final = 1000
-#: Objects in lists, such as containers, cost the most to default and validate.
-_LIGHT_LISTED_OBJECTS: Final = 200
+
+class _Size(NamedTuple):
+    """The size of a JSON text. Objects in lists, such as containers, cost the most to validate."""
+
+    length: int
+    items: int = 0
+    listed_objects: int = 0
+
+    def exceeds(self, limit: _Size) -> bool:
+        return (
+            self.length > limit.length
+            or self.items > limit.items
+            or self.listed_objects > limit.listed_objects
+        )
+
+
+#: An object of this size takes at most a few dozen milliseconds to process on the event loop.
+_LIGHT: Final = _Size(32 * 1024, 1000, 200)
+#: With an object of this size, that is true of each step. The request pauses between them.
+_MEDIUM: Final = _Size(128 * 1024, 4000, 500)
 #: Objects of these groups can hold CEL expressions, which take 10 µs for each byte to compile.
 _CEL_GROUPS: Final = frozenset(("resource.k8s.io", "admissionregistration.k8s.io", "apiextensions.k8s.io"))
 _LIGHT_CEL_BYTES: Final = 2048
@@ -32,58 +47,53 @@ _PATCH_LEVELS: Final = 2
 
 
 async def read(request: http.Request, context: RequestContext, target: Target) -> bytes:
-    """Reads the body. The request becomes heavy if the body or the stored object is large.
+    """Reads the body. The request becomes paced or heavy if the body or the stored object is large.
 
     Raises: StatusError 413.
     """
     data = await request.read(limits.BODY_BYTES)
     context.body_size = len(data)
     stored_entry = target.cached_entry(context)
-    if stored_entry is not None and len(stored_entry.data) > _LIGHT_BYTES:
-        await offloading.admit_large_body(context.user.name, max(len(data), len(stored_entry.data)))
-    elif (len(data) > _LIGHT_CEL_BYTES and context.info.group in _CEL_GROUPS) or _is_large_body(
-        data, request.headers.get("content-type", "")
-    ):
-        await offloading.admit_large_body(context.user.name, len(data))
-    elif (
-        stored_entry is not None
-        and len(stored_entry.data) > _LIGHT_BYTES // 2
-        and _has_many_items(stored_entry.data)
-    ):
-        offloading.mark_request_heavy(context.user.name)
+    stored_data = b"" if stored_entry is None else stored_entry.data
+    size = _measure(stored_data) if len(stored_data) > _LIGHT.length // 2 else _Size(0)
+    media_type = request.headers.get("content-type", "").lower()
+    if "protobuf" in media_type:
+        is_slow = len(data) > _LIGHT_PROTOBUF_BYTES
+    # Clients send server-side apply as JSON under the YAML media type.
+    elif "yaml" in media_type and not data.startswith(b'{"'):
+        is_slow = len(data) > LIGHT_YAML_BYTES
+    else:
+        is_slow, size = False, _Size(*map(max, size, _measure(data)))
+    if context.info.group in _CEL_GROUPS:
+        is_slow = is_slow or len(data) > _LIGHT_CEL_BYTES or size.exceeds(_LIGHT)
+    if is_slow:
+        await offloading.admit_large_body(context.user.name, max(len(data), len(stored_data)))
+    elif size.exceeds(_LIGHT):
+        await _admit(context, size)
     return data
 
 
-def _is_large_body(data: bytes, media_type: str) -> bool:
-    media_type = media_type.lower()
-    if "protobuf" in media_type:
-        return len(data) > _LIGHT_PROTOBUF_BYTES
-    # Clients send server-side apply as JSON under the YAML media type.
-    if "yaml" in media_type and not data.startswith(b'{"'):
-        return len(data) > LIGHT_YAML_BYTES
-    return len(data) > _LIGHT_BYTES or _has_many_items(data)
+def _measure(text: bytes) -> _Size:
+    """Items are not counted where the length alone decides."""
+    if not 3 * _LIGHT.listed_objects < len(text) <= _MEDIUM.length:
+        return _Size(len(text))
+    structure = text.translate(None, _NON_STRUCTURAL_BYTES)
+    return _Size(len(text), structure.count(b","), structure.count(b"{") - structure.count(b":{"))
 
 
-def _has_many_items(text: bytes) -> bool:
-    if len(text) <= 3 * _LIGHT_LISTED_OBJECTS:
-        return False
-    structural_bytes = text.translate(None, _NON_STRUCTURAL_BYTES)
-    if len(structural_bytes) <= 2 * _LIGHT_LISTED_OBJECTS:
-        return False
-    return (
-        structural_bytes.count(b",") > _LIGHT_ITEMS
-        or structural_bytes.count(b"{") - structural_bytes.count(b":{") > _LIGHT_LISTED_OBJECTS
-    )
+async def _admit(context: RequestContext, size: _Size) -> None:
+    admit = offloading.admit_large_body if size.exceeds(_MEDIUM) else offloading.admit_medium_body
+    await admit(context.user.name, size.length)
 
 
 async def mark_heavy_if_expanded(context: RequestContext, data: bytes, decoded: Object) -> None:
-    """Makes the request heavy if a small body in protobuf became a large object."""
+    """Makes the request paced or heavy if a small body in protobuf became a large object."""
     # An empty message has two bytes, one of them zero. Any other message has at least four.
-    if offloading.is_request_heavy() or (len(data) < 4 * _LIGHT_ITEMS and data.count(0) < _LIGHT_ITEMS // 2):
+    if offloading.is_request_heavy() or (len(data) < 4 * _LIGHT.items and data.count(0) < _LIGHT.items // 2):
         return
-    text = codec.encode(decoded)
-    if len(text) > _LIGHT_BYTES or _has_many_items(text):
-        await offloading.admit_large_body(context.user.name, len(text))
+    size = _measure(codec.encode(decoded))
+    if size.exceeds(_LIGHT):
+        await _admit(context, size)
 
 
 async def mark_heavy_if_yaml_aliases(context: RequestContext, data: bytes) -> None:

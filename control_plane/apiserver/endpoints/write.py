@@ -74,7 +74,12 @@ def decode(
     media_type = request.headers.get("content-type", "")
     decoded_body = registry.decode(data, media_type, check_duplicates=field_validation != "Ignore")
     obj = enforce_field_validation(context, decoded_body, registry.kind, field_validation)
-    if context.info.verb == "update" and target.fields is not None and _EMPTY_MANAGED_FIELDS.search(data):
+    if (
+        context.info.verb == "update"
+        and target.fields is not None
+        and not (obj.get("metadata") or {}).get("managedFields")
+        and _EMPTY_MANAGED_FIELDS.search(data)
+    ):
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # It is not JSON.
             managed_fields.preserve_managed_fields_reset(msgspec.json.decode(data), obj)
     return obj
@@ -231,7 +236,7 @@ async def build_response_offloaded(
     if (
         responses.needs_worker(request, form, len(reply.data))
         if isinstance(reply, Entry)
-        else offloading.is_request_heavy()
+        else not offloading.is_request_light()
     ):
         return await offloading.offload(
             context.user.name, build_response, request, reply, form, target, status

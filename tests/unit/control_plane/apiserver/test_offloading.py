@@ -74,6 +74,37 @@ async def test_large_request_bodies_are_admitted_serially_per_user() -> None:
     assert len(admitted) == 5
 
 
+async def test_paced_request_stays_on_event_loop_and_pauses_between_steps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(offloading, "SLICE", 0)
+    loop, events = asyncio.get_running_loop(), list[object]()
+
+    async def step() -> None:
+        events.append(threading.get_ident())
+
+    await offloading.admit_medium_body("a", 1)
+    loop.call_soon(events.append, "other")
+    await offloading.run(lambda: events.append(threading.get_ident()))
+    loop.call_soon(events.append, "other")
+    await offloading.run_coroutine(step())
+    assert events == ["other", threading.get_ident()] * 2
+    offloading.begin_request()
+    assert offloading.is_request_light()
+
+
+async def test_paced_requests_that_become_heavy_do_not_block_each_other() -> None:
+    async def request() -> None:
+        await offloading.admit_medium_body("a", limits.USER_BODY_BYTES // 8)
+        await asyncio.sleep(0)
+        await offloading.admit_large_body("a", limits.BODY_BYTES)
+
+    async with asyncio.timeout(60):
+        await asyncio.gather(*(request() for _ in range(20)))
+    await asyncio.sleep(0)
+    assert not offloading._current_loop_queues().body_bytes_by_task
+
+
 async def test_coroutine_in_worker_thread_can_await_on_event_loop() -> None:
     async def fail() -> None:
         await asyncio.sleep(0)
