@@ -113,6 +113,14 @@ def test_private_ssl_object_supports_read_write_and_peer_chain():
     assert peer_certificate._unverified_chain(client_end) == [ssl.PEM_cert_to_DER_cert(certificate)]
 
 
+def test_re2_matches_without_building_a_match_object():
+    from control_plane.lib.cel import regex
+
+    matches = regex.compile_matcher("é(b)?$")
+    assert [matches(text) for text in ("é", "aéb", "éa", "")] == [True, True, False, False]
+    assert regex.compile_matcher("")("")
+
+
 def test_every_private_module_import_is_documented():
     page = (ROOT / "CONTRIBUTING.md").read_text().partition("\n## Private APIs\n")[2]
     pattern = r"^\s*from (ansible|pulumi|prometheus_client)\b.*[. ]_[a-zA-Z]"

@@ -174,15 +174,23 @@ def with_cached_json(node: FieldSet) -> dict[str, Any]:
     return result
 
 
-def in_canonical_order(node: FieldSet) -> FieldSet:
-    """The set with its elements in the order in which upstream writes them; itself if they are."""
+def in_canonical_order(node: FieldSet, ordered: FieldSet = EMPTY) -> FieldSet:
+    """The set with its elements in the order in which upstream writes them; itself if they are.
+
+    Nodes that it shares with the set `ordered` are known to be in that order.
+    """
     elements = [*node]
-    right = _sort_elements(elements)
+    right = sorted(elements)
+    if len(right) > 1 and right[-1][0] not in "f.":
+        right = sorted(elements, key=_element_sort_key)
     result: FieldSet | None = None if right == elements else {element: node[element] for element in right}
     for element, child in node.items():
-        if not child or _shared_nodes.get(id(child)) is child:
+        if not child:
             continue
-        if (sorted_child := in_canonical_order(child)) is not child:
+        ordered_child = ordered.get(element) or EMPTY
+        if child is ordered_child or _shared_nodes.get(id(child)) is child:
+            continue
+        if (sorted_child := in_canonical_order(child, ordered_child)) is not child:
             if result is None:
                 result = dict(node)
             result[element] = sorted_child
@@ -197,6 +205,7 @@ def _sort_elements(elements: list[str]) -> list[str]:
     return result if result[-1][0] in "f." else sorted(elements, key=_element_sort_key)
 
 
+@memo.bounded_cache(2048)
 def _element_sort_key(element: str) -> tuple[Any, ...]:
     element_type, content = element[0], element[2:]
     if element_type == "k":

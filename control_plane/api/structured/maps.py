@@ -30,6 +30,8 @@ from control_plane.api.structured.values import (
 
 T = TypeVar("T")
 _encode: Final = msgspec.json.Encoder().encode
+#: For each type. The names are declared ones, so these sets are at most a few times as large as the schema.
+_MAX_LEAF_SETS: Final = 4
 
 
 class AtomicMap(Type):
@@ -81,7 +83,14 @@ class GranularMap(Type):
     the lists and maps that are omitted when empty.
     """
 
-    __slots__ = ("_is_untyped", "declared_fields", "element_type", "omitempty_fields", "zero_values")
+    __slots__ = (
+        "_is_untyped",
+        "_leaf_sets",
+        "declared_fields",
+        "element_type",
+        "omitempty_fields",
+        "zero_values",
+    )
 
     def __init__(
         self,
@@ -95,6 +104,8 @@ class GranularMap(Type):
         self.zero_values: Mapping[str, Any] = present or {}
         self.omitempty_fields = omitted
         self._is_untyped: bool | None = None
+        #: The added fields of values that have only leaves, such as environment variables, by field names.
+        self._leaf_sets: dict[tuple[str, ...], FieldSet] = {}
 
     @property
     def is_untyped(self) -> bool:  # type: ignore[override]
@@ -163,15 +174,25 @@ class GranularMap(Type):
     def added_field_set(self, value: Any) -> FieldSet:
         if not value or type(value) is not dict:
             return LEAF
+        leaf_sets = self._leaf_sets
+        if leaf_sets and (leaf_set := leaf_sets.get(tuple(value))):
+            return leaf_set
         node: FieldSet = {MEMBER: LEAF}
         fields, omit_empty_names = self.declared_fields, self.omitempty_fields
+        depends_on_values = bool(omit_empty_names)
         for name, item in value.items():
             declaration = fields.get(name)
-            if declaration is not None:
-                if item or name not in omit_empty_names:
-                    node[declaration[0]] = LEAF if declaration[2] else declaration[1].added_field_set(item)
-            else:
+            if declaration is None:
                 node["f:" + name] = (self.element_type or _UNDECLARED).added_field_set(item)
+                depends_on_values = True
+            elif item or name not in omit_empty_names:
+                if declaration[2]:
+                    node[declaration[0]] = LEAF
+                else:
+                    node[declaration[0]] = declaration[1].added_field_set(item)
+                    depends_on_values = True
+        if not depends_on_values and len(leaf_sets) < _MAX_LEAF_SETS:
+            node = leaf_sets[tuple(value)] = fieldset.sort_and_mark_shared(node)
         return node
 
     def compare(self, old: Any, new: Any) -> Difference:

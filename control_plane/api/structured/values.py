@@ -200,18 +200,22 @@ def add_field_difference(
 
 def is_json_equal(left: Any, right: Any) -> bool:
     """Whether two values that Python calls equal are equal in JSON, where true is not 1."""
+    return (type(left) in (dict, list) and _encode(left) == _encode(right)) or _has_same_booleans(left, right)
+
+
+def _has_same_booleans(left: Any, right: Any) -> bool:
     value_type = type(left)
     if value_type is bool or type(right) is bool:
         return left is right
     if value_type is dict:
         return all(
-            is_json_equal(item, right[name])
+            _has_same_booleans(item, right[name])
             for name, item in left.items()
             if type(item) in _STRICT_COMPARE_TYPES
         )
     if value_type is list:
         return all(
-            is_json_equal(*pair)
+            _has_same_booleans(*pair)
             for pair in zip(left, right, strict=True)
             if type(pair[0]) in _STRICT_COMPARE_TYPES
         )

@@ -1,7 +1,8 @@
 """Compiles and evaluates the CEL rules in ``x-kubernetes-validations``.
 
 Rules that use ``oldSelf`` only run where an old value can be correlated: by key in map lists, and never in
-other lists. Failures on unchanged values are tolerated (ratcheting).
+other lists. Failures on unchanged values are tolerated (ratcheting). ``rule_cache`` says when rules need not
+be evaluated again.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel (compilation.go, validation.go); KEP-2876,
 KEP-4008.
@@ -19,7 +20,7 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import fieldpaths, schemas, value_validation
+from control_plane.apiserver.apiextensions import fieldpaths, rule_cache, schemas, value_validation
 from control_plane.apiserver.apiextensions.evaluation import TooExpensiveError, ratcheted_warnings
 from control_plane.lib.cel import errors as cel_errors
 from control_plane.lib.cel import limits, types
@@ -32,6 +33,10 @@ _CALL_COST_EXCEEDED = "no further validation rules will be run due to call cost 
 _OMITTED_VALUE_TYPES = ("object", "array")
 #: The cost that may be evaluated on the event loop, which takes a few milliseconds.
 _INLINE_COST_LIMIT = 20_000
+#: What starting a rule counts against that limit. The rule `true` has no cost, but it takes time.
+_INLINE_COST_PER_RULE = 4
+#: Each cached level encodes all that is below it once more.
+_MAX_CACHED_DEPTH = 8
 
 
 #: Whether the nearest correlated ancestor is unchanged. Only called when a rule fails.
@@ -66,14 +71,14 @@ def compile_rule(rule: Object, type_: types.Type) -> CompiledRule:
         {"self": type_, "oldSelf": old_self_type}, sized_by=type_
     )
     try:
-        program = environment.compile(rule["rule"], result=types.BOOL)
+        program = environment.compile(rule["rule"], result=types.BOOL, from_json=False)
     except cel_errors.CompileError as error:
         detail = "cel expression must evaluate to a bool" if error.error_category == "result" else str(error)
         return CompiledRule(rule, None, detail, None, "", False)
     message, problem = None, ""
     if (rule.get("messageExpression") or "").strip():
         try:
-            message = environment.compile(rule["messageExpression"], result=types.STRING)
+            message = environment.compile(rule["messageExpression"], result=types.STRING, from_json=False)
         except cel_errors.CompileError as error:
             if error.error_category == "result":
                 problem = "messageExpression must evaluate to a string"
@@ -97,13 +102,15 @@ class RuleSet:
 
     def __init__(self, node: _Node) -> None:
         self._root_node = node
+        node.cache_descendants()
 
     def validate(self, new: Any, old: Any, path: str = "", *, quick: bool = False) -> list[FieldError]:
         """Evaluates the rules. ``old`` is None on creation.
 
-        Raises: TooCostly if ``quick`` is set and evaluation would block the event loop.
+        Raises: TooExpensiveError if ``quick`` is set and evaluation would block the event loop.
         """
-        evaluation = _Evaluation(_INLINE_COST_LIMIT if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
+        metadata = new.get("metadata") if isinstance(new, dict) else None
+        evaluation = _Evaluation(metadata.get("namespace") if isinstance(metadata, dict) else None, quick)
         with contextlib.suppress(_CostBudgetExhausted):
             self._root_node.validate(
                 evaluation, new, old, path, value_validation.MISSING if old is None else old, _never_unchanged
@@ -114,14 +121,39 @@ class RuleSet:
 class _Evaluation:
     """The remaining cost budget and the errors of one evaluation."""
 
-    def __init__(self, budget: int, inline: bool) -> None:
-        self.remaining_budget = budget
+    def __init__(self, namespace: Any, inline: bool) -> None:
+        self.namespace = namespace
+        self.remaining_budget = limits.RUNTIME_CEL_COST_BUDGET
         self.on_event_loop = inline
+        #: Only the rules that really run count against this.
+        self.remaining_inline_cost = _INLINE_COST_LIMIT
         self.field_errors: list[FieldError] = []
+        self.ratcheted_count = 0
+
+    def run_program(
+        self, program: Program, bindings: Mapping[str, Any]
+    ) -> tuple[Any, cel_errors.EvaluationError | None, int]:
+        """Returns the value, error and cost. Raises: TooExpensiveError."""
+        if not self.on_event_loop:
+            return program.run(bindings)
+        outcome = program.run(bindings, self.remaining_inline_cost)
+        self.remaining_inline_cost -= outcome[2] + _INLINE_COST_PER_RULE
+        if self.remaining_inline_cost <= 0 or isinstance(outcome[1], cel_errors.CostLimitExceeded):
+            raise TooExpensiveError
+        return outcome
 
 
 def _has_rules(schema: Object) -> bool:
     return bool(schema.get(schemas.VALIDATIONS))
+
+
+def _mentions_old_self(schema: Object) -> bool:
+    """Whether a rule of this node may be a transition rule. This does not need the rules to be compiled."""
+    return any(
+        "oldSelf" in (rule.get(field) or "")
+        for rule in schema.get(schemas.VALIDATIONS) or ()
+        for field in ("rule", "messageExpression")
+    )
 
 
 class _Node:
@@ -144,6 +176,30 @@ class _Node:
         self.list_map_keys: tuple[str, ...] = ()
         if schema.get(schemas.LIST_TYPE) == "map":
             self.list_map_keys = tuple(schema.get(schemas.LIST_MAP_KEYS) or ())
+        self._has_rules = _has_rules(schema)
+        self._reads_old_self = _mentions_old_self(schema)
+        self._member_nodes = [node for node in (self.map_value_node, self.item_node) if node is not None]
+        children = (*self.property_nodes.values(), *self._member_nodes)
+        #: These two include the descendants.
+        self.has_transition_rules: bool = self._reads_old_self or any(
+            child.has_transition_rules for child in children
+        )
+        self.rule_count: int = len(schema.get(schemas.VALIDATIONS) or ()) + sum(
+            child.rule_count for child in children
+        )
+        self._passed_values: rule_cache.PassedValues | None = None
+
+    def cache_descendants(self, depth: int = 1, *, is_top_level: bool = True) -> None:
+        """Chooses the nodes whose outcome is cached. It must not depend on the old value."""
+        if depth > _MAX_CACHED_DEPTH:
+            return
+        for child in (*self.property_nodes.values(), *self._member_nodes):
+            is_top_level_child = is_top_level and child not in self._member_nodes
+            # A lookup takes about as long as one simple rule.
+            saves_time = is_top_level_child or (child._has_rules and child.rule_count > 1)
+            if saves_time and not child.has_transition_rules:
+                child._passed_values = rule_cache.PassedValues(is_top_level=is_top_level_child)
+            child.cache_descendants(depth + 1, is_top_level=is_top_level_child and child.has_transition_rules)
 
     def _compiled_rules(self) -> list[CompiledRule]:
         if self._rules is None:
@@ -166,10 +222,29 @@ class _Node:
         """
         if new is None:
             return
-        if self.schema.get(schemas.VALIDATIONS):
+        passed_values = self._passed_values
+        if passed_values is None:
+            self._validate_uncached(run, new, old, path, correlated, ancestors)
+            return
+        key, budget = passed_values.key(run.namespace, new), run.remaining_budget
+        cost = passed_values.costs.get(key)
+        # If the budget runs out here, the error has to name the place.
+        if cost is not None and cost < budget:
+            run.remaining_budget -= cost
+            return
+        failure_count = len(run.field_errors) + run.ratcheted_count
+        self._validate_uncached(run, new, old, path, correlated, ancestors)
+        if len(run.field_errors) + run.ratcheted_count == failure_count:
+            passed_values.costs.store(key, budget - run.remaining_budget)
+
+    def _validate_uncached(
+        self, run: _Evaluation, new: Any, old: Any, path: str, correlated: Any, ancestors: _UnchangedCheck
+    ) -> None:
+        if self._has_rules:
             self._evaluate_rules(run, new, old, path, correlated, ancestors)
         if isinstance(new, dict):
-            self._validate_map(run, new, old, path, correlated, ancestors)
+            if self.property_nodes or self.map_value_node is not None:
+                self._validate_map(run, new, old, path, correlated, ancestors)
         elif isinstance(new, list) and self.item_node is not None:
             old_items = value_validation.correlate_old_items(new, old, self.list_map_keys)
             ancestor_check = (
@@ -231,14 +306,13 @@ class _Node:
         ancestors: _UnchangedCheck,
     ) -> None:
         if evaluation.remaining_budget <= 0:
-            if evaluation.on_event_loop:
-                raise TooExpensiveError
             evaluation.field_errors.append(self._invalid_error(path, OUT_OF_BUDGET))
             raise _CostBudgetExhausted
         compiled_rules = self._compiled_rules()
         convert = self._to_cel_value
         cel_value = new if convert is None else convert(new)
-        old_self = old if old is None or convert is None else convert(old)
+        old_self = old if old is None or convert is None or not self._reads_old_self else convert(old)
+        self_binding = {"self": cel_value}
         for rule in compiled_rules:
             if rule.error:
                 evaluation.field_errors.append(self._invalid_error(path, f"rule compile error: {rule.error}"))
@@ -247,17 +321,19 @@ class _Node:
             optional_old_self = bool(rule.rule.get("optionalOldSelf"))
             if rule.uses_old and old is None and not optional_old_self:
                 continue
-            bindings: dict[str, Any] = {"self": cel_value}
+            bindings = self_binding
             if optional_old_self:
-                bindings["oldSelf"] = cel_values.NONE if old is None else cel_values.Optional(True, old_self)
+                optional_value = cel_values.NONE if old is None else cel_values.Optional(True, old_self)
+                bindings = {"self": cel_value, "oldSelf": optional_value}
             elif rule.uses_old:
-                bindings["oldSelf"] = old_self
+                bindings = {"self": cel_value, "oldSelf": old_self}
             if self._evaluate_rule(evaluation, rule, bindings, path):
                 continue
             failure = self._rule_failure_error(evaluation, rule, bindings, new, path)
             if rule.uses_old or not _is_ratcheted(new, correlated_old, ancestors):
                 evaluation.field_errors.append(failure)
             else:
+                evaluation.ratcheted_count += 1
                 warnings = ratcheted_warnings.get()
                 if warnings is not None:
                     warnings.append(str(failure))
@@ -267,14 +343,7 @@ class _Node:
     ) -> bool:
         """Returns False if the rule evaluates to false. Evaluation errors are recorded here."""
         assert rule.program is not None
-        cost_limit = (
-            min(evaluation.remaining_budget, limits.PER_CALL_LIMIT)
-            if evaluation.on_event_loop
-            else limits.PER_CALL_LIMIT
-        )
-        result, error, cost = rule.program.run(bindings, cost_limit)
-        if evaluation.on_event_loop and cost > evaluation.remaining_budget:
-            raise TooExpensiveError
+        result, error, cost = evaluation.run_program(rule.program, bindings)
         if error is None and cost <= evaluation.remaining_budget:
             evaluation.remaining_budget -= cost
             return result is True
@@ -330,7 +399,7 @@ class _Node:
         self, evaluation: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], path: str
     ) -> str:
         if rule.message is not None:
-            text, error, cost = rule.message.run(bindings)
+            text, error, cost = evaluation.run_program(rule.message, bindings)
             source = msgspec.json.encode(rule.rule["messageExpression"]).decode()
             if isinstance(error, cel_errors.CostLimitExceeded):
                 evaluation.field_errors.append(
@@ -338,8 +407,6 @@ class _Node:
                 )
                 raise _CostBudgetExhausted
             if cost > evaluation.remaining_budget:
-                if evaluation.on_event_loop:
-                    raise TooExpensiveError
                 detail = (
                     "messageExpression evaluation failed due to running out of cost budget, no further "
                     "validation rules will be run"

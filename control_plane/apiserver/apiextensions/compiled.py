@@ -6,7 +6,6 @@ Compilation happens on first use, from the stored bytes, because most of a clust
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any
@@ -24,12 +23,14 @@ from control_plane.apiserver.apiextensions import (
     evaluation,
     listtypes,
     pruning,
+    quick_validation,
     schemas,
     value_validation,
 )
 
-#: Strings that look like numbers can match too, which only costs a traversal.
-_NEEDS_NUMBER_NORMALIZATION = re.compile(rb"[:\[,]\s*-?[0-9]+[.eE]|[0-9]{19}")
+_DIGITS_TO_ZEROS = bytes.maketrans(b"123456789", b"000000000")
+#: The length from which an integer may exceed int64. Digits in a string only cost a traversal.
+_LONG_NUMBER = b"0" * 19
 _INT64 = 1 << 63
 _FLOAT_EXPONENT_THRESHOLD = 1e21
 _encode = msgspec.json.Encoder().encode
@@ -53,6 +54,7 @@ class CompiledSchema:
         self._read_crd = read_crd
         self._version = version
         self._preserve_unknown = preserve_unknown
+        self.slow_runs = evaluation.SlowRuns()
 
     @cached_property
     def schema(self) -> Object:
@@ -67,6 +69,10 @@ class CompiledSchema:
         return None if self._preserve_unknown else pruning.compile_root_pruner(self.schema)
 
     @cached_property
+    def _is_pruned(self) -> Callable[[Any], bool]:
+        return pruning.compile_root_predicate(self.schema)
+
+    @cached_property
     def _defaulter(self) -> defaulting.Defaulter | None:
         return defaulting.compile_root_defaulter(self.schema) if self._crd_json_contains("default") else None
 
@@ -79,6 +85,10 @@ class CompiledSchema:
     @cached_property
     def _value_validator(self) -> value_validation.Check:
         return value_validation.compile_root_schema(self.schema)
+
+    @cached_property
+    def _is_plainly_valid(self) -> quick_validation.Predicate:
+        return quick_validation.compile_root_predicate(self.schema)
 
     @cached_property
     def _list_type_validator(self) -> listtypes.Check | None:
@@ -133,16 +143,17 @@ class CompiledSchema:
         media_type = content_type.partition(";")[0].strip().lower()
         if media_type in ("", codec.JSON):
             nesting.check(data)
+            has_long_numbers = _LONG_NUMBER in data.translate(_DIGITS_TO_ZEROS)
             try:
-                obj = _decode(data)
+                obj = _decode(data) if has_long_numbers else _decode_normalizing_floats(data)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 obj = None
-            if obj is not None:
-                no_duplicates = not check_duplicates or data.count(b":") == _encode(obj).count(b":")
-                if no_duplicates and _is_kind(obj, kind):
-                    return self._coerce_and_prune(
-                        codec.Decoded(obj), kind, _NEEDS_NUMBER_NORMALIZATION.search(data) is not None
-                    )
+            if (
+                obj is not None
+                and _is_kind(obj, kind)
+                and not (check_duplicates and _may_have_duplicate_keys(data, obj))
+            ):
+                return self._coerce_and_prune(codec.Decoded(obj), kind, has_long_numbers)
         fallback_body = codec.decode(
             data, kind, content_type=content_type or codec.JSON, check_duplicates=True
         )
@@ -167,7 +178,7 @@ class CompiledSchema:
                 obj = _normalize_numbers(obj)
             if "metadata" in obj:
                 obj["metadata"] = embedded.coerce_object_meta(obj["metadata"], "metadata", unknown_paths)
-            if self._pruner is not None:
+            if self._pruner is not None and not self._is_pruned(obj):
                 pruned_paths: list[str] = []
                 self._pruner(obj, "", pruned_paths)
                 unknown_paths += sorted(pruned_paths)
@@ -192,27 +203,27 @@ class CompiledSchema:
 
     def prune(self, obj: Object) -> None:
         """Removes unknown fields without reporting them."""
-        if self._pruner is not None:
+        if self._pruner is not None and not self._is_pruned(obj):
             self._pruner(obj, "", [])
 
     def normalize_stored_object(self, obj: Object) -> None:
         """Prunes, coerces and defaults a stored object in place before it is served."""
-        unknown_paths: list[str] = []
-        if self._pruner is not None:
-            self._pruner(obj, "", unknown_paths)
+        self.prune(obj)
         if self._stored_metadata_coercer is not None:
-            self._stored_metadata_coercer(obj, unknown_paths)
+            self._stored_metadata_coercer(obj, [])
         if self._defaulter is not None:
             self._defaulter(obj)
 
     def validate(self, obj: Object) -> list[FieldError]:
         field_errors: list[FieldError] = []
-        self._value_validator(obj, "", field_errors, value_validation.MISSING)
+        if not self._is_plainly_valid(obj, None):
+            self._value_validator(obj, "", field_errors, value_validation.MISSING)
         return field_errors
 
     def validate_update(self, new: Object, old: Object) -> list[FieldError]:
         field_errors: list[FieldError] = []
-        self._value_validator(new, "", field_errors, old)
+        if not self._is_plainly_valid(new, old):
+            self._value_validator(new, "", field_errors, old)
         return field_errors
 
     def validate_extensions(self, new: Object, old: Object | None, field_errors: list[FieldError]) -> None:
@@ -220,14 +231,8 @@ class CompiledSchema:
         if self._embedded_validator is not None:
             self._embedded_validator(new, field_errors)
         if self._list_type_validator is not None:
-            list_type_errors: list[FieldError] = []
-            self._list_type_validator(new, "", list_type_errors)
-            if list_type_errors and old is not None:
-                old_errors: list[FieldError] = []
-                self._list_type_validator(old, "", old_errors)
-                list_type_errors = [] if old_errors else list_type_errors
-            field_errors += list_type_errors
-        if not self.has_cel_rules or evaluation.deferred.get():
+            field_errors += listtypes.find_new_duplicates(self._list_type_validator, new, old)
+        if not self.has_cel_rules:
             return
         if any(error.reason in _BLOCKING_ERROR_TYPES for error in field_errors):
             detail = (
@@ -236,7 +241,7 @@ class CompiledSchema:
             )
             field_errors.append(errors.field_invalid("<nil>", None, detail))
             return
-        field_errors += self.cel_rule_set.validate(new, old, quick=True)
+        field_errors += self.cel_rule_set.validate(new, old, quick=not evaluation.deferred.get())
 
     @cached_property
     def cel_rule_set(self) -> Any:
@@ -246,6 +251,12 @@ class CompiledSchema:
         return rules.compile_root_rules(self.schema)
 
 
+def _may_have_duplicate_keys(data: bytes, decoded: Object) -> bool:
+    """A duplicate key loses its colon when the object is encoded again. Go clients encode as we do."""
+    encoded = _encode(decoded)
+    return not data.startswith(encoded) and data.count(b":") != encoded.count(b":")
+
+
 def _is_kind(obj: Any, kind: GroupVersionKind) -> bool:
     """Whether the value is an object of this kind. A patch can produce any JSON value."""
     return (
@@ -253,12 +264,29 @@ def _is_kind(obj: Any, kind: GroupVersionKind) -> bool:
     )
 
 
+def _parse_float(text: str) -> Any:
+    value = float(text)
+    if not math.isfinite(value):
+        raise ValueError("the number is out of range")
+    return _normalize_numbers(value)
+
+
+_decode_normalizing_floats = msgspec.json.Decoder(dict[str, Any], float_hook=_parse_float).decode
+
+
 def _normalize_numbers(value: Any) -> Any:
-    """Normalizes numbers as upstream does: 1.0 becomes 1, and integers beyond int64 become floats."""
+    """Normalizes numbers as upstream does: 1.0 becomes 1, and integers beyond int64 become floats.
+
+    The result is a copy.
+    """
     if isinstance(value, dict):
-        return {key: _normalize_numbers(child) for key, child in value.items()}
+        copied_map = dict(value)
+        for key, child in value.items():
+            if type(child) is not str:
+                copied_map[key] = _normalize_numbers(child)
+        return copied_map
     if isinstance(value, list):
-        return [_normalize_numbers(child) for child in value]
+        return [child if type(child) is str else _normalize_numbers(child) for child in value]
     if isinstance(value, float):
         if not math.isfinite(value):
             raise errors.bad_request("json: cannot unmarshal number into Go value of type float64")

@@ -5,8 +5,10 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/objectmeta (coer
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -17,6 +19,7 @@ from control_plane.apiserver.apiextensions import schemas
 from control_plane.apiserver.registry.strategy import validate_path_segment_name
 from control_plane.apiserver.registry.validation import objectmeta
 
+T = TypeVar("T")
 #: (value, path, errors)
 Check = Callable[[Any, str, list[FieldError]], None]
 #: (value, path, unknown fields). Changes the value in place. Raises StatusError.
@@ -28,9 +31,9 @@ def _is_embedded(node: Object) -> bool:
 
 
 def _compile_embedded_walker(
-    node: Object, visit: Callable[[Object, str], None]
-) -> Callable[[Any, str], None] | None:
-    """Calls ``visit`` for every embedded object in a value."""
+    node: Object, visit: Callable[[Object, str, list[T]], None]
+) -> Callable[[Any, str, list[T]], None] | None:
+    """Calls ``visit`` for every embedded object in a value, with its path and a list for its findings."""
     if not schemas.has_match_outside_junctors(node, _is_embedded):
         return None
     fields = {
@@ -43,35 +46,26 @@ def _compile_embedded_walker(
     item_walker = _compile_embedded_walker(members, visit) if members else None
     is_embedded = _is_embedded(node)
 
-    def walk(value: Any, path: str) -> None:
+    def walk(value: Any, path: str, findings: list[T]) -> None:
         if isinstance(value, dict):
             if is_embedded:
-                visit(value, path)
+                visit(value, path, findings)
             for name, child in value.items():
                 if name in fields:
-                    fields[name](child, f"{path}.{name}" if path else name)
+                    fields[name](child, f"{path}.{name}" if path else name, findings)
                 elif value_walker is not None:
-                    value_walker(child, f"{path}[{name}]")
+                    value_walker(child, f"{path}[{name}]", findings)
         elif isinstance(value, list) and item_walker is not None:
             for index, child in enumerate(value):
-                item_walker(child, f"{path}[{index}]")
+                item_walker(child, f"{path}[{index}]", findings)
 
     return walk
 
 
 def compile_embedded_validator(root: Object) -> Callable[[Any, list[FieldError]], None] | None:
     """Checks all embedded objects of an object; None where the schema has none."""
-    if not schemas.has_match_outside_junctors(root, _is_embedded):
-        return None
-
-    def check(obj: Any, field_errors: list[FieldError]) -> None:
-        walker = _compile_embedded_walker(
-            root, lambda value, path: _validate_embedded_resource(value, path, field_errors)
-        )
-        if walker is not None:
-            walker(obj, "")
-
-    return check
+    walk = _compile_embedded_walker(root, _validate_embedded_resource)
+    return None if walk is None else lambda obj, field_errors: walk(obj, "", field_errors)
 
 
 def _validate_embedded_resource(value: Object, path: str, field_errors: list[FieldError]) -> None:
@@ -108,17 +102,8 @@ def compile_metadata_coercer(root: Object, *, drop: bool = False) -> Callable[[A
 
     With ``drop``, used for stored objects, malformed fields are removed instead of rejected.
     """
-    if not schemas.has_match_outside_junctors(root, _is_embedded):
-        return None
-
-    def coerce(obj: Any, unknown_paths: list[str]) -> None:
-        walker = _compile_embedded_walker(
-            root, lambda value, path: _coerce_embedded_metadata(value, path, unknown_paths, drop)
-        )
-        if walker is not None:
-            walker(obj, "")
-
-    return coerce
+    walk = _compile_embedded_walker(root, partial(_coerce_embedded_metadata, drop_invalid=drop))
+    return None if walk is None else lambda obj, unknown_paths: walk(obj, "", unknown_paths)
 
 
 def _coerce_embedded_metadata(value: Object, path: str, unknown_paths: list[str], drop_invalid: bool) -> None:
@@ -140,15 +125,8 @@ def coerce_object_meta(value: Any, path: str, unknown: list[str]) -> Object:
     if value is None:
         return {}
     if isinstance(value, dict):
-        try:
-            typed_metadata = msgspec.convert(
-                value, schema.struct_type(schema.OBJECT_META), dec_hook=typecheck.normalize_marker_value
-            )
-        except msgspec.ValidationError:
-            pass
-        else:
-            metadata: Object = msgspec.to_builtins(typed_metadata)
-            return metadata
+        with contextlib.suppress(msgspec.ValidationError):
+            return _convert_object_meta(value)
     walker = typecheck.Walker()
     try:
         result: Object = walker.check_object(value, schema.OBJECT_META, path, "")
@@ -156,3 +134,23 @@ def coerce_object_meta(value: Any, path: str, unknown: list[str]) -> Object:
         raise errors.bad_request(str(error)) from error
     unknown += walker.unknown_paths
     return result
+
+
+def _convert_object_meta(value: Object) -> Object:
+    """Raises: msgspec.ValidationError, also for unknown fields."""
+    entries = value.get("managedFields")
+    # The field sets are half of a large object. They have no schema and nothing changes them in place.
+    has_field_sets = type(entries) is list and all(
+        type(entry) is dict and type(entry.get("fieldsV1")) is dict for entry in entries
+    )
+    field_sets = [entry["fieldsV1"] for entry in value["managedFields"]] if has_field_sets else []
+    if field_sets:
+        value = {**value, "managedFields": [{**entry, "fieldsV1": {}} for entry in value["managedFields"]]}
+    metadata: Object = msgspec.to_builtins(
+        msgspec.convert(
+            value, schema.struct_type(schema.OBJECT_META), dec_hook=typecheck.normalize_marker_value
+        )
+    )
+    for index, field_set in enumerate(field_sets):
+        metadata["managedFields"][index]["fieldsV1"] = field_set
+    return metadata

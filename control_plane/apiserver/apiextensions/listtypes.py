@@ -34,6 +34,29 @@ def compile_list_type_validator(schema: Object) -> Check | None:
     )
 
 
+def find_new_duplicates(check: Check, new: Object, old: Object | None) -> list[FieldError]:
+    """Runs the check on an object. An object that already had duplicates may have any."""
+    field_errors: list[FieldError] = []
+    if old is None:
+        check(new, "", field_errors)
+        return field_errors
+    # If an unchanged field has duplicates, the old object has them too.
+    changed_fields = {name: value for name, value in new.items() if value is not old.get(name)}
+    check(changed_fields, "", field_errors)
+    old_errors: list[FieldError] = []
+    if field_errors:
+        check(old, "", old_errors)
+    return [] if old_errors else field_errors
+
+
+def are_plainly_unique(items: list[Any], keys: tuple[str, ...] | None) -> bool:
+    """Whether the items of a set, or their first ``keys``, all differ. False if in doubt."""
+    try:
+        return len(set(items) if keys is None else {item[keys[0]] for item in items}) == len(items)
+    except (LookupError, TypeError):
+        return False
+
+
 def _comparison_key(value: Any) -> bytes:
     """Returns a comparison key, in which 1 and 1.0 are equal."""
     if isinstance(value, float) and value.is_integer():
@@ -71,7 +94,9 @@ def _compile_uniqueness_check(schema: Object) -> Check:
             return
         if not isinstance(value, list):
             return
-        if list_type in ("set", "map"):
+        if list_type in ("set", "map") and not are_plainly_unique(
+            value, keys if list_type == "map" else None
+        ):
             seen: dict[bytes, int] = {}
             for index, item in enumerate(value):
                 if list_type == "map":

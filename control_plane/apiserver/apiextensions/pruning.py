@@ -19,11 +19,17 @@ _MAX_PATH_LENGTH = 256
 #: Takes a value, its path and a list for the pruned paths. Changes the value in place.
 Pruner = Callable[[Any, str, list[str]], None]
 _CONTAINERS = (dict, list)
+_SCALARS = frozenset((str, int, bool, float))
 
 
 def compile_root_pruner(schema: Object) -> Pruner:
     """Compiles a pruner for whole objects, which keeps apiVersion, kind and metadata."""
     return _compile_pruner({**schema, schemas.EMBEDDED: True})
+
+
+def compile_root_predicate(schema: Object) -> Callable[[Any], bool]:
+    """Compiles a test that an object has nothing to prune, which needs no paths. It is False if in doubt."""
+    return _compile_predicate({**schema, schemas.EMBEDDED: True})
 
 
 def compile_nested_pruner(schema: Object) -> Pruner:
@@ -108,6 +114,56 @@ def _compile_pruner(schema: Object) -> Pruner:
                     item_pruner()(child, f"{path}[{index}]", unknown_paths)
 
     return prune
+
+
+def _compile_predicate(schema: Object) -> Callable[[Any], bool]:
+    properties = schemas.properties(schema)
+    kept_names = schemas.META_FIELDS if schema.get(schemas.EMBEDDED) else frozenset()
+    preserve_unknown = bool(schema.get(schemas.PRESERVE))
+    open_map = schemas.allows_additional_properties(schema)
+    item_schema = schemas.items(schema) or {}
+    if preserve_unknown:
+        item_schema = {**item_schema, schemas.PRESERVE: True}
+    field_predicates: dict[str, Callable[[Any], bool]] = {}
+    item_predicate: Callable[[Any], bool] | None = None
+    value_predicate: Callable[[Any], bool] | None = None
+
+    def is_field_pruned(key: str, child: Any) -> bool:
+        nonlocal value_predicate
+        if key in kept_names:
+            return True
+        if key in properties:
+            if child is None:
+                return not _should_drop_null(properties[key])
+            if key not in field_predicates:
+                field_predicates[key] = _compile_predicate(properties[key])
+            return field_predicates[key](child)
+        if not open_map:
+            return preserve_unknown
+        if value_predicate is None:
+            value_predicate = _compile_predicate(schemas.additional_properties(schema) or {})
+        return value_predicate(child)
+
+    def is_pruned(value: Any) -> bool:
+        nonlocal item_predicate
+        if isinstance(value, dict):
+            for key, child in value.items():
+                if type(child) in _SCALARS and (open_map or key in properties):
+                    continue
+                predicate = field_predicates.get(key)
+                if not (
+                    is_field_pruned(key, child) if predicate is None or child is None else predicate(child)
+                ):
+                    return False
+        elif isinstance(value, list):
+            if item_predicate is None:
+                item_predicate = _compile_predicate(item_schema)
+            for child in value:
+                if type(child) not in _SCALARS and not item_predicate(child):
+                    return False
+        return True
+
+    return is_pruned
 
 
 def _prune_nothing(value: Any, path: str, unknown_paths: list[str]) -> None:

@@ -9,11 +9,14 @@ pkg/apiserver/customresource_handler.go (crdConversionRESTOptionsGetter).
 
 from __future__ import annotations
 
+import builtins
+import contextlib
 from collections.abc import Callable, Mapping
 
 import msgspec
 
 from control_plane.api import codec, errors, meta
+from control_plane.api.errors import FieldError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
 from control_plane.apiserver import offloading
@@ -82,63 +85,39 @@ class _CustomResourceMixin:
 
 
 class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
-    """A registry that evaluates CEL rules inline, or in a thread if they are expensive."""
+    """A registry that validates inline, or in a thread if the schema or its CEL rules are expensive."""
 
-    def _with_cel_validation(self, context: RequestContext, validate_admission: Validating) -> Validating:
-        async def validate_cel_rules(new: Object | None, old: Object | None) -> None:
-            if new is not None:
-                field_errors = await offloading.offload(
-                    context.user.name, self.compiled_schema.cel_rule_set.validate, new, old
-                )
-                if field_errors:
-                    raise self.invalid_error((new.get("metadata") or {}).get("name") or "", field_errors)
-            await validate_admission(new, old)
+    async def _find_field_errors(
+        self, context: RequestContext, validate: Callable[..., builtins.list[FieldError]], *objects: Object
+    ) -> builtins.list[FieldError]:
+        slow_runs = self.compiled_schema.slow_runs
+        warnings: builtins.list[str] = []
 
-        return validate_cel_rules
-
-    async def create(
-        self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
-    ) -> Reply:
-        try:
-            return await super().create(context, namespace, name, obj, validating)
-        except TooExpensiveError:
-            token = deferred.set(True)
-            try:
-                validate_in_worker = self._with_cel_validation(context, validating)
-                return await super().create(context, namespace, name, obj, validate_in_worker)
-            finally:
-                deferred.reset(token)
-
-    async def update(
-        self,
-        context: RequestContext,
-        namespace: str,
-        name: str,
-        transform: UpdateTransform,
-        validating: Validating,
-        *,
-        allow_create: bool = False,
-    ) -> tuple[Reply, bool]:
-        base_update = super().update
-        warnings: list[str] = []
-        warn_token = ratcheted_warnings.set(warnings)
-        try:
-            return await base_update(
-                context, namespace, name, transform, validating, allow_create=allow_create
-            )
-        except TooExpensiveError:
+        def validate_and_warn(in_worker: bool) -> builtins.list[FieldError]:
             warnings.clear()
-            token = deferred.set(True)
+            deferred_token, warnings_token = deferred.set(in_worker), ratcheted_warnings.set(warnings)
             try:
-                validate_in_worker = self._with_cel_validation(context, validating)
-                return await base_update(
-                    context, namespace, name, transform, validate_in_worker, allow_create=allow_create
-                )
+                return validate(*objects)
             finally:
-                deferred.reset(token)
-        finally:
-            ratcheted_warnings.reset(warn_token)
-            context.warnings += dict.fromkeys(warnings)
+                ratcheted_warnings.reset(warnings_token)
+                deferred.reset(deferred_token)
+
+        def validate_inline() -> builtins.list[FieldError]:
+            with slow_runs.measure():
+                return validate_and_warn(False)
+
+        field_errors = None
+        if not offloading.is_request_heavy() and not slow_runs.needs_worker:
+            with contextlib.suppress(TooExpensiveError):
+                field_errors = await super()._find_field_errors(
+                    context, lambda *_: validate_inline(), *objects
+                )
+        if field_errors is None:
+            field_errors = await offloading.offload(context.user.name, validate_and_warn, True)
+        # A write that is retried after a conflict would repeat its warnings.
+        existing_warnings = set(context.warnings)
+        context.warnings += [text for text in dict.fromkeys(warnings) if text not in existing_warnings]
+        return field_errors
 
 
 class CustomRegistry(_RuleValidatingRegistry):

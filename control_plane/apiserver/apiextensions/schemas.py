@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgspec
+
 from control_plane.api.meta import Object
 
 PRESERVE = "x-kubernetes-preserve-unknown-fields"
@@ -20,6 +22,7 @@ META_FIELDS = frozenset(("apiVersion", "kind", "metadata"))
 
 _SCHEMA_LIST_KEYWORDS = ("allOf", "anyOf", "oneOf")
 _SCHEMA_MAP_KEYWORDS = ("properties", "patternProperties", "definitions")
+_encode = msgspec.json.Encoder().encode
 
 
 def properties(schema: Object) -> dict[str, Object]:
@@ -88,6 +91,11 @@ def has_match_outside_junctors(schema: Object | None, predicate: Callable[[Objec
             if subschema is not None
         ]
     return False
+
+
+def is_unchanged(new: Any, old: Any) -> bool:
+    """A quick and stricter ``is_json_equal``: the order of keys and the form of numbers count too."""
+    return new is old or (new == old and _encode(new) == _encode(old))
 
 
 def is_json_equal(left: Any, right: Any) -> bool:

@@ -91,7 +91,7 @@ class _LazyCheck:
 class _Compiler:
     def compile(self, schema: Object) -> Check:
         allowed_types, nullable = _declared_types(schema), bool(schema.get("nullable"))
-        format_check = _format_checker(schema.get("format") or "")
+        format_check = format_checker(schema.get("format") or "")
         # A known format makes upstream skip the type check of strings and lists, unless the type is numeric.
         is_lenient = format_check is not None and not _NUMERIC.intersection(allowed_types)
         type_names = ",".join(allowed_types)
@@ -171,7 +171,7 @@ def _type_name_with_fast_path(python: type, name: str, value: Any) -> str:
     return name if type(value) is python else json_type_name(value)
 
 
-def _format_checker(name: str) -> Callable[[str], bool] | None:
+def format_checker(name: str) -> Callable[[str], bool] | None:
     if not name:
         return None
     from control_plane.apiserver.apiextensions import formats
@@ -212,7 +212,7 @@ def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | 
     pattern, name = schema.get("pattern") or "", schema.get("format") or ""
     if max_length is None and min_length is None and not pattern and format_check is None:
         return None
-    matcher: list[Any] = []
+    matcher: list[Callable[[str], bool]] = []
     pattern_text = pattern
 
     def matches_pattern(value: str) -> bool:
@@ -222,12 +222,12 @@ def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | 
             from control_plane.lib.cel import regex
 
             try:
-                matcher.append(regex.compile_pattern(pattern))
+                matcher.append(regex.compile_matcher(pattern))
             except cel_errors.EvaluationError as error:
                 # An invalid stored pattern matches nothing.
                 pattern_text = f"{pattern}, but pattern is invalid: {error}"
                 return False
-        return matcher[0].search(value) is not None
+        return matcher[0](value)
 
     def check(value: str, path: str, field_errors: list[FieldError], old: Any) -> int:
         if max_length is not None and len(value) > max_length:

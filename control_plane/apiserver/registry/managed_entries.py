@@ -126,13 +126,15 @@ def _encode_entry(managed_fields: ManagedFields, identity: Hashable, ownership: 
         and cached_entry.get("apiVersion") == ownership.version
     ):
         return cached_entry
+    # Only the sets of stored entries share nodes with their entry.
+    stored_fields = (cached_entry or {}).get("fieldsV1") or fieldset.EMPTY
     entry: Object = {
         "manager": identity.manager,
         "operation": identity.operation,
         "apiVersion": ownership.version,
         "time": timestamp,
         "fieldsType": "FieldsV1",
-        "fieldsV1": fieldset.in_canonical_order(ownership.fields),
+        "fieldsV1": fieldset.in_canonical_order(ownership.fields, stored_fields),
         "subresource": identity.subresource,
     }
     for field in ("manager", "time", "subresource"):

@@ -76,8 +76,16 @@ class Environment:
             bindings or self.allows_cel_bind,
         )
 
-    def compile(self, source: str, *, result: types.Type | tuple[types.Type, ...] | None = None) -> Program:
+    def compile(
+        self,
+        source: str,
+        *,
+        result: types.Type | tuple[types.Type, ...] | None = None,
+        from_json: bool = True,
+    ) -> Program:
         """Compiles an expression, optionally requiring a ``result`` type.
+
+        Without ``from_json``, the caller converts the bindings with `schemas.json_converter` itself.
 
         Raises: CompileError.
         """
@@ -95,7 +103,7 @@ class Environment:
         except errors.EvaluationError as error:
             raise errors.CompileError(f"program instantiation failed: {error}", (), "internal") from error
         converters = {}
-        for name in evaluation_plan.variables:
+        for name in evaluation_plan.variables if from_json else ():
             converter = schemas.json_converter(self.variable_types[name])
             if converter is not None:
                 converters[name] = converter

@@ -142,6 +142,8 @@ class _Planner:
         if operation is not None:
             if name in ("_==_", "_!=_"):
                 cost = runtime_cost.cost_rule_for(name, ["equals" if name == "_==_" else "not_equals"])
+                assert cost is not None
+                return steps.make_equality(args[0], args[1], cost, wanted=name == "_==_")
             return steps.make_operation(operation, args, cost)
         implementation = self.overload_dispatcher(node, parts)
         if name == "matches" and isinstance(args[1], Constant) and isinstance(args[1].value, str):

@@ -5,6 +5,7 @@ Source: github.com/google/re2/wiki/Syntax; the package google-re2 is RE2 itself.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from control_plane.api import memo
@@ -45,6 +46,25 @@ def compile_pattern(pattern: str) -> Any:
         raise EvaluationError(f"error parsing regexp: {detail}") from None
 
 
+@memo.bounded_cache(512)
+def compile_matcher(pattern: str) -> Callable[[str], bool]:
+    """Returns a function that tests whether the pattern matches anywhere in a text.
+
+    Raises: EvaluationError with Go's wording.
+    """
+    import re2
+
+    # The package's search() takes several times as long, to build a match object that nobody reads.
+    match, anywhere = compile_pattern(pattern)._regexp.Match, re2._Anchor.UNANCHORED
+
+    def matches_text(text: str) -> bool:
+        data = text.encode("utf-8", "surrogatepass")
+        start: int = match(anywhere, data, 0, len(data))[0][0]
+        return start >= 0
+
+    return matches_text
+
+
 def matches(pattern: str, text: str) -> bool:
-    """Whether a pattern matches anywhere. Matching bytes avoids computing character offsets."""
-    return compile_pattern(pattern).search(text.encode("utf-8", "surrogatepass")) is not None
+    """Whether a pattern matches anywhere."""
+    return compile_matcher(pattern)(text)

@@ -9,6 +9,7 @@ Source: cel-go interpreter/{interpretable,attributes,decorators,runtimecost}.go.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -240,6 +241,31 @@ def make_binary(
             return result
 
     return apply_operation
+
+
+def make_equality(left: Step, right: Step, cost: runtime_cost.Rule, *, wanted: bool) -> Step:
+    """Returns `==` or, without ``wanted``, `!=`. Most rules compare strings and booleans."""
+
+    def compare(frame: Frame) -> bool:
+        left_value = left(frame)
+        right_value = right(frame)
+        value_type = type(left_value)
+        if value_type is str and type(right_value) is str:
+            is_equal: bool = left_value == right_value
+            frame.cost += math.ceil(
+                min(len(left_value), len(right_value)) * limits.STRING_TRAVERSAL_COST_FACTOR
+            )
+        elif value_type in (bool, int) and type(right_value) is value_type:
+            is_equal = left_value == right_value
+            frame.cost += 1
+        else:
+            is_equal = bool(operators.equal(left_value, right_value))
+            frame.cost += cost((left_value, right_value), is_equal)
+        if frame.cost > frame.cost_limit:
+            raise Cancelled
+        return is_equal is wanted
+
+    return compare
 
 
 def make_type_guarded(

@@ -430,6 +430,8 @@ def test_expensive_cel_rules_do_not_block_other_requests(
     duplicate = admin.merge_patch(f"{path}/a", {"spec": {"numbers": [*range(199), 0]}})
     assert duplicate.status == 422
     assert duplicate.json["details"]["causes"][0]["message"] == "Invalid value: numbers must differ"
+    both = admin.merge_patch(f"{path}/a", {"spec": {"numbers": [*range(199), 0], "replicas": 11}})
+    assert [cause["field"] for cause in both.json["details"]["causes"]] == ["spec.replicas", "spec"]
     assert admin.merge_patch(f"{path}/a", {"spec": {"numbers": [*range(100)]}}).status == 200
 
 

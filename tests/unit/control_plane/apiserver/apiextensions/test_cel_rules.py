@@ -140,3 +140,8 @@ def test_cel_rules_are_enforced_during_concurrent_compilation(monkeypatch: pytes
     monkeypatch.setattr(cel_rules, "compile_rule", interrupt)
     (problem,) = compiled_rules.validate({"spec": 6}, None)
     assert concurrent == [problem]
+
+
+def test_byte_field_is_decoded_once_even_if_its_content_is_base64() -> None:
+    spec = {"type": "string", "format": "byte", "x-kubernetes-validations": rule("self == b'YWJj'")}
+    assert validation_errors(spec, "WVdKag==") == []
