@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import random
 from datetime import datetime, timedelta
 from typing import Any
@@ -19,6 +20,8 @@ def random_text(rng: random.Random) -> str:
 
 def random_json(rng: random.Random, depth: int = 0) -> Any:
     choice = rng.randrange(4 if depth < 3 else 2)
+    if rng.random() < 0.02:
+        return functools.reduce(lambda inner, _: [inner], range(rng.randrange(30)), random_text(rng))
     if choice == 2:
         return [random_json(rng, depth + 1) for _ in range(rng.randrange(3))]
     if choice == 3:

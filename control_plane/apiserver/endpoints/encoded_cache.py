@@ -42,25 +42,32 @@ class EncodedCache:
 
     def get(self, convert: Convert, entry: Entry) -> bytes:
         """Returns ``convert(entry.data)``."""
-        key, data = (convert, entry.key), entry.data
-        cached_item = self._current_period_items.get(key)
-        if cached_item is not None and cached_item[0] is data:
-            return cached_item[1]
-        cached_item = self._previous_period_items.get(key)
-        result = cached_item[1] if cached_item is not None and cached_item[0] is data else convert(data)
-        with self._lock:
-            self._put(key, data, result)
-        return result
+        return self.peek(convert, entry) or self.get_all(convert, (entry,))[0]
 
-    def _put(self, key: tuple[Convert, str], source: bytes, result: bytes) -> None:
-        replaced_item = self._current_period_items.pop(key, None) or self._previous_period_items.pop(
-            key, None
-        )
-        if replaced_item is not None:
-            self.size_bytes -= _entry_size(*replaced_item)
-        size = self.size_bytes + _entry_size(source, result)
-        if size <= self._max_bytes:
-            self._current_period_items[key], self.size_bytes = (source, result), size
+    def get_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes]:
+        """Like ``get`` for each entry, without a call for each."""
+        current_items, previous_items = self._current_period_items, self._previous_period_items
+        results: list[bytes] = []
+        new_items: _Items = {}
+        for entry in entries:
+            key, data = (convert, entry.key), entry.data
+            item = current_items.get(key)
+            if item is None or item[0] is not data:
+                item = previous_items.get(key)
+                item = new_items[key] = item if item and item[0] is data else (data, convert(data))
+            results.append(item[1])
+        with self._lock:
+            self._put_all(new_items)
+        return results
+
+    def _put_all(self, items: _Items) -> None:
+        current_items, previous_items = self._current_period_items, self._previous_period_items
+        for key, item in items.items():
+            if replaced_item := current_items.pop(key, None) or previous_items.pop(key, None):
+                self.size_bytes -= _entry_size(*replaced_item)
+            size = self.size_bytes + _entry_size(*item)
+            if size <= self._max_bytes:
+                current_items[key], self.size_bytes = item, size
 
     def peek_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes | None]:
         """Like ``peek`` for each entry, without a call for each."""

@@ -62,17 +62,11 @@ class ProtobufRenderer(representations.Renderer):
         """The bare messages of a list, encoded in time slices. Large ones are encoded in a worker."""
         result: list[bytes] = []
         pacer, cache, convert = offloading.Pacer(), encoded_cache.shared_cache, self._transcoder
-        for start in range(0, len(entries), responses.ENTRIES_PER_BATCH):
-            group = entries[start : start + responses.ENTRIES_PER_BATCH]
-            messages = cache.peek_all(convert, group)
-            for entry, message in zip(group, messages, strict=True):
-                if message is None and len(entry.data) > responses.CHUNK_BYTES:
-                    message = await offloading.offload(user, cache.get, convert, entry)
-                elif message is None:
-                    message = cache.get(convert, entry)
-                    if pacer.is_pause_due:
-                        await pacer.pause()
-                result.append(message)
+        for group, size in representations.batch_entries(entries):
+            if size > responses.CHUNK_BYTES and None in cache.peek_all(convert, group):
+                result += await offloading.offload(user, cache.get_all, convert, group)
+            else:
+                result += cache.get_all(convert, group)
             if pacer.is_pause_due:
                 await pacer.pause()
         return result

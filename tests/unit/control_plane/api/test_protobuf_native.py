@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import inspect
+import itertools
 import json
 import logging
 import random
@@ -116,6 +117,15 @@ def test_double_is_exact_or_declined(library, number):
 def test_escapes_of_other_json_writers_are_decoded(library, item):
     text = json.dumps(item).replace("/", "\\/").encode()
     assert convert_scalar(library, "string", text) == encode_scalar("string", item)
+
+
+def test_end_of_embedded_json_is_found_wherever_escapes_and_brackets_fall_in_a_word(library):
+    for pieces in itertools.product(("\\", '"', "]", "{", "ab"), repeat=4):
+        for offset in range(8):
+            item = {"x" * offset: ["".join(pieces), {}]}
+            assert convert_scalar(library, "any", to_json(item) + b',"b":[[0,0,0]]') == encode_scalar(
+                "any", item
+            )
 
 
 @pytest.mark.parametrize("size", [127, 128, 16383, 16384, 131068, 131069, 2**21 - 1, 2**21])
