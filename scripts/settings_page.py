@@ -1,20 +1,21 @@
 """Writes docs/settings.md. Run ``python -m scripts.settings_page`` after changing a setting.
 
-Names, defaults and values come from `kubeforge.config.schema`, and descriptions from `settings_meanings`.
+Names, defaults, values and descriptions come from `kubeforge.config`.
 """
 
 from __future__ import annotations
 
 import datetime
+import functools
 import typing
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
 
-from kubeforge.config import kubelets, schema
-from scripts import settings_meanings as meanings
+from kubeforge.config import kubelets
+from scripts import settings_descriptions, settings_sections
 
 PAGE = Path(__file__).parents[1] / "docs/settings.md"
 
@@ -34,27 +35,35 @@ def iter_setting_fields(kind: type[msgspec.Struct], prefix: str = "") -> Iterato
 def render() -> str:
     """Return the page.
 
-    Raises: KeyError for an undocumented setting, or a documented one that does not exist.
+    Raises: KeyError for a setting without a description.
     """
-    undocumented = {name for name, _, _ in iter_setting_fields(schema.ClusterSettings)}
-    parts = [meanings.PAGE_HEADER]
-    rows_by_title: dict[str, list[str]] = {}
-    for section in meanings.SECTIONS:
-        section_fields = {name: (hint, default) for name, hint, default in iter_setting_fields(section.kind)}
-        if section.kind is schema.ClusterSettings:
-            undocumented -= set(section.meanings)
-        elif unknown := set(section_fields) ^ set(section.meanings):
-            raise KeyError(f"{section.title}: {', '.join(sorted(unknown))}")
-        rows = [_render_row(name, *section_fields[name], text) for name, text in section.meanings.items()]
-        rows_by_title[section.title] = rows
+    parts = [settings_sections.PAGE_HEADER]
+    for section in settings_sections.SECTIONS:
+        repeated_rows = _render_rows(section.extends).values() if section.extends else ()
+        rows = _render_rows(section.kind)
+        own_rows = [rows[name] for name in _names_in(section, rows) if rows[name] not in repeated_rows]
         parts.append(f"## {section.title}\n")
         if section.text:
             parts.append(f"{section.text}\n")
-        own_rows = [row for row in rows if row not in rows_by_title.get(section.extends, ())]
         parts.append("\n".join(["| Setting | Default | Description |", "| --- | --- | --- |", *own_rows, ""]))
-    if undocumented:
-        raise KeyError(f"in no section of scripts/settings_meanings.py: {', '.join(sorted(undocumented))}")
-    return "\n".join([*parts, meanings.MACHINES])
+    return "\n".join([*parts, settings_sections.MACHINES])
+
+
+def _names_in(section: settings_sections.Section, names: Collection[str]) -> list[str]:
+    if section.keys:
+        return [name for key in section.keys for name in names if name.partition(".")[0] == key]
+    elsewhere = {
+        key for other in settings_sections.SECTIONS if other.kind is section.kind for key in other.keys
+    }
+    return [name for name in names if name.partition(".")[0] not in elsewhere]
+
+
+@functools.cache
+def _render_rows(kind: type[msgspec.Struct]) -> dict[str, str]:
+    return {
+        name: _render_row(name, hint, default, settings_descriptions.describe(kind, name).replace("|", r"\|"))
+        for name, hint, default in iter_setting_fields(kind)
+    }
 
 
 def _render_row(name: str, hint: Any, default: Any, meaning: str) -> str:

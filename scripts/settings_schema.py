@@ -1,6 +1,6 @@
 """Writes templates/inventory.schema.json, the JSON schema that `kubeforge schema` prints. Run ``make docs``.
 
-Types and defaults come from `kubeforge.config.schema`, and descriptions from `settings_meanings`. The schema
+Types, defaults and descriptions come from `kubeforge.config`. The schema
 accepts all that `kubeforge.config.decode` does, such as "6443" for a number, and a Jinja template for any
 value. Most values therefore also have the type string, with a `pattern`, which applies only to strings.
 """
@@ -13,15 +13,14 @@ import json
 import re
 import types
 import typing
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import msgspec
 
-from kubeforge.config import addons, families, kubelets, schema
+from kubeforge.config import families, kubelets, schema
 from kubeforge.inventory import load, validate, validate_provisioned
-from scripts import settings_meanings, settings_page
+from scripts import settings_descriptions, settings_page
 
 FILE = Path(__file__).parents[1] / "templates/inventory.schema.json"
 Schema = dict[str, Any]
@@ -33,40 +32,6 @@ _LABEL_KEY = rf"([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?{_NAME}"
 _ADDRESS = r"[0-9.]+|[0-9A-Fa-f.]*:[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*"
 _CIDR = r"\s*[0-9A-Fa-f:.]+(/[0-9.]+)?\s*"
 _BOOLEAN = r"^\s*(true|True|TRUE|false|False|FALSE|yes|Yes|YES|no|No|NO|on|On|ON|off|Off|OFF|0|1)\s*$"
-_GROUP_DESCRIPTIONS = {
-    "access": "How administrators reach the machines and the API.",
-    "api": "The address and names of the API endpoint.",
-    "backup": "Scheduled backups. They are off without a schedule.",
-    "bgp": "Announces Service addresses and pod networks to your routers.",
-    "chart": "A Helm chart and its values.",
-    "cloud": "The machines and network in AWS, Google Cloud or Azure.",
-    "cloud.dns": "A DNS name for the API in an existing zone.",
-    "container_runtime": "An existing CRI runtime to use instead of containerd.",
-    "control_plane": "The control-plane machines.",
-    "csi": "The images of the cloud's CSI driver and its sidecars.",
-    "dns": "Cluster DNS.",
-    "existing": "An existing network to use instead of creating one.",
-    "gateway": "The built-in controller for Ingress and the Gateway API.",
-    "http_proxy": "The HTTP proxy for apt and containerd.",
-    "images": "The images that KubeForge itself uses, and archives to import.",
-    "libvirt": "The hypervisor and its VMs, for the provider libvirt.",
-    "local": "Machines on this computer, for the provider local.",
-    "logs": "Log shipping to Loki, Elasticsearch, OpenSearch or syslog.",
-    "metal_load_balancer": "Addresses for Services of type LoadBalancer outside clouds.",
-    "monitoring": "Scraping by Prometheus.",
-    "network": "The pod network.",
-    "node_storage": "PersistentVolumes on the nodes' disks.",
-    "pki": "The key algorithm and the lifetimes of certificates.",
-    "s3": "S3-compatible storage for backups.",
-    "scheduler": "Scheduler plugins and profiles.",
-    "sizes": "The CPUs, memory and disk of each group's VMs.",
-    "software": "Where etcd, containerd, runc and the CNI plugins come from.",
-    "upgrade": "How changes roll out to running nodes.",
-    "upstream": "Components that run upstream's binaries instead of KubeForge's services.",
-    "versions": "The version of each program.",
-    "watch": "Continuous reconciliation and autoscaling with `kubeforge watch`.",
-}
-"""Descriptions of the groups of settings, by their last key. `settings_meanings` has only single settings."""
 
 
 def _pattern_schema(pattern: str) -> Schema:
@@ -137,7 +102,7 @@ def _schema_for_type(hint: Any) -> Schema:
     if hint is kubelets.KubeletSettings:
         return {"allOf": [{"$ref": "#/definitions/kubelet"}]}
     if _is_struct(hint):
-        return _struct_schema(hint, _setting_descriptions(hint))
+        return _struct_schema(hint)
     return _SCALARS[hint]
 
 
@@ -160,19 +125,12 @@ def _is_struct(hint: Any) -> bool:
     return isinstance(hint, type) and issubclass(hint, msgspec.Struct)
 
 
-def _setting_descriptions(kind: type[msgspec.Struct]) -> dict[str, str]:
-    """Return the descriptions of a struct's settings, without the Markdown that only the manual renders."""
-    if kind is addons.Download:
-        return {"url": "The HTTPS URL of the manifests.", "sha256": "The file's SHA-256 checksum."}
-    return {
-        name: re.sub(r"\[([^\]]+)\]\([^)]+\)", r"\1", text).replace("\\|", "|")
-        for section in settings_meanings.SECTIONS
-        if section.kind is kind
-        for name, text in section.meanings.items()
-    }
+def _plain_description(kind: type[msgspec.Struct], name: str) -> str:
+    """Return a setting's description without its links, which only the manual renders."""
+    return re.sub(r"\[([^\]]+)\]\([^)]+\)", r"\1", settings_descriptions.describe(kind, name))
 
 
-def _struct_schema(kind: type[msgspec.Struct], descriptions: Mapping[str, str], prefix: str = "") -> Schema:
+def _struct_schema(kind: type[msgspec.Struct], prefix: str = "") -> Schema:
     """Return the schema of a group of settings.
 
     Raises: KeyError for a setting or group without a description.
@@ -181,11 +139,10 @@ def _struct_schema(kind: type[msgspec.Struct], descriptions: Mapping[str, str], 
     properties = {}
     for field in msgspec.structs.fields(kind):
         name, hint = prefix + field.name, hints[field.name]
-        if _is_struct(hint) and name not in descriptions:
-            description = _GROUP_DESCRIPTIONS.get(name) or _GROUP_DESCRIPTIONS[field.name]
-            value = _nullable_schema(_struct_schema(hint, descriptions, f"{name}."))
+        description = _plain_description(kind, field.name)
+        if _is_struct(hint) and hint is not kubelets.KubeletSettings:
+            value = _nullable_schema(_struct_schema(hint, f"{name}."))
         else:
-            description = descriptions[name]
             value = _schema_for_type(hint) | _REFINEMENTS.get(name, {})
             if not field.required and not _is_struct(hint):
                 has_factory = field.default_factory is not msgspec.NODEFAULT
@@ -282,9 +239,7 @@ def render() -> str:
                 "additionalProperties": False,
             },
             "variables": _variables_schema(),
-            "kubelet": _nullable_schema(
-                _struct_schema(kubelets.KubeletSettings, _setting_descriptions(kubelets.KubeletSettings))
-            ),
+            "kubelet": _nullable_schema(_struct_schema(kubelets.KubeletSettings)),
         },
     }
     return json.dumps(document, indent=1) + "\n"

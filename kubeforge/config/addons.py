@@ -20,21 +20,24 @@ class Download(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Manifests at an HTTPS URL, pinned by `sha256` to the content that was reviewed."""
 
     url: str = ""
+    """The HTTPS URL of the manifests."""
     sha256: str = ""
+    """The file's SHA-256 checksum."""
 
 
 class ChartSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A Helm chart and its values.
-
-    `name` is a directory, an archive, `oci://...`, or a chart in `repository` or in a repository added with
-    `helm repo add`. `values` override `value_files`.
-    """
+    """A Helm chart and its values."""
 
     name: str = ""
+    """A Helm chart: a directory, an archive, an `oci://...` address, or a name in a repository."""
     repository: str = ""
+    """The repository's URL. For one from `helm repo add`, omit it and name the chart `name/chart`."""
     version: str = ""
+    """The chart's version. Required for a remote chart."""
     values: dict[Any, Any] = {}  # YAML reads a key such as `on` as a boolean
+    """Values that override those in `value_files`."""
     value_files: tuple[str, ...] = ()
+    """YAML files of values. Later files override earlier ones."""
 
     @property
     def is_remote(self) -> bool:
@@ -49,10 +52,7 @@ class ChartSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """An add-on, with exactly one of SOURCES.
-
-    `namespace` applies to the Helm release and to objects that have no namespace.
-    """
+    """An add-on, with exactly one of SOURCES."""
 
     # Helm's length limit for release names.
     name: Annotated[
@@ -62,9 +62,13 @@ class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
             description="at most 53 lowercase letters, digits and dashes",
         ),
     ]
+    """The name of the add-on and of its Helm release."""
     manifests: tuple[str | Download, ...] = ()
+    """Manifest files, directories and downloads: `{url: https://..., sha256: ...}`."""
     kustomize: str = ""
+    """A directory to build with Kustomize."""
     chart: ChartSettings = ChartSettings()
+    """A Helm chart and its values."""
     namespace: Annotated[
         str,
         msgspec.Meta(
@@ -72,8 +76,11 @@ class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
             description="lowercase letters, digits and dashes",
         ),
     ] = ""
+    """The namespace for objects that name none, which is created if needed. Defaults to `default`."""
     wait: bool = True
+    """Waits for the workloads to become ready."""
     timeout: datetime.timedelta = datetime.timedelta(minutes=5)
+    """The time limit for the whole add-on."""
 
     @property
     def source_type(self) -> str:

@@ -15,19 +15,20 @@ Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
 class ApiSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The API endpoint that all clients use.
-
-    `host` is what clients use; left empty it is the `vip`, else the load balancer, else the only
-    control-plane machine. `vip` is a free address that keepalived moves between the load balancers (or
-    control-plane machines) on `vip_interface` (empty: the interface that holds the machine's own address).
-    `extra_sans` are further names and addresses for the server certificate.
-    """
+    """The API endpoint that all clients use."""
 
     host: str = ""
+    """The DNS name or address that clients use, without a scheme or port. Defaults to `vip`, or else the load
+    balancer's address, or else the machine's."""
     port: Port = 6443
+    """The port of the load-balanced endpoint."""
     vip: families.Address | None = None
+    """An unused IP address that keepalived moves between the load balancers, or else the control-plane
+    machines."""
     vip_interface: str = ""
+    """The interface for the virtual IP. Defaults to the one with the machine's address."""
     extra_sans: tuple[str, ...] = ()
+    """Additional names and addresses for the API server's certificate."""
 
 
 MIGRATION = "api"

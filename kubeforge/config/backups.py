@@ -23,11 +23,18 @@ class ObjectStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
     URL's path. `ca` holds CA certificates (PEM). Without keys, an AWS machine's IAM role is used."""
 
     endpoint: str = ""
+    """The URL of S3-compatible storage. Defaults to AWS."""
     region: str = "us-east-1"
+    """The bucket's region. With `provider: aws`, it defaults to `cloud.region`."""
     path_style: bool | None = None
+    """Puts the bucket in the URL's path instead of the host name. Defaults to `true` with an `endpoint` or a
+    bucket name that has dots."""
     access_key: str = ""
+    """The access key. If it is empty, the machines use their IAM role on AWS."""
     secret_key: str = ""
+    """The secret key."""
     ca: str = ""
+    """The endpoint's CA certificate (PEM), if the system does not trust it."""
 
 
 class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,9 +46,15 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     schedule: str = ""
+    """When to take [backups](backup.md#scheduled-backups): a five-field cron expression in UTC (`30 3 * *
+    *`), or an interval that divides an hour or a day evenly (`6h`). Disabled if empty."""
     keep: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 7
+    """How many backups to keep in object storage, in the admin host's directory, or on each machine."""
     target: str = DEFAULT_DIRECTORY
+    """A directory on the machines, object storage (`s3://bucket/prefix`), or a directory next to the
+    inventory (`operator:backups`)."""
     s3: ObjectStorageSettings = ObjectStorageSettings()
+    """S3-compatible storage for backups."""
 
     @property
     def machine_target(self) -> str:

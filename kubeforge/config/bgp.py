@@ -18,22 +18,28 @@ class BgpPeer(msgspec.Struct, frozen=True, kw_only=True):
     """A BGP router. `node_selector` selects its nodes by inventory labels; empty selects all."""
 
     address: str
+    """The router's address."""
     asn: Asn
+    """The router's AS number."""
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = PORT
+    """The router's BGP port."""
     password: str = ""
+    """The password for TCP MD5 signatures: up to 80 ASCII characters, without `"`."""
     node_selector: dict[str, str] = {}
+    """Selects the nodes that peer with this router by their `kubeforge_node_labels`. Defaults to all
+    nodes."""
 
 
 class BgpSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The nodes' AS number, their peers and what they advertise.
-
-    `announce` selects pod CIDRs, the addresses of `metal_load_balancer`, or both. Those addresses are then
-    announced only by BGP.
-    """
+    """The nodes' AS number, their peers and what they advertise."""
 
     asn: Asn | None = None
+    """The nodes' AS number."""
     peers: tuple[BgpPeer, ...] = ()
+    """The [routers](#each-of-networkbgppeers) to which the nodes [announce routes](networking.md#bgp)."""
     announce: tuple[Literal["pods", "load_balancers"], ...] = ("load_balancers",)
+    """What to announce: `load_balancers` for the addresses of `metal_load_balancer`, `pods` for the pod
+    networks."""
 
     @property
     def announces_load_balancers(self) -> bool:

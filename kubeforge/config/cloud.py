@@ -27,26 +27,22 @@ class _Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ControlPlaneMachines(_Settings, frozen=True, kw_only=True):
-    """The control-plane machines, spread across zones.
-
-    `size` defaults to the cloud's default, and `zones` to all of the cluster's. Machines that no longer match
-    these settings are replaced one at a time.
-    """
+    """The control-plane machines, spread across zones."""
 
     count: Literal[1, 3, 5, 7] = 3
+    """The number of machines, which are spread across the zones."""
     size: str = ""
+    """The instance type. Defaults to a general-purpose one with 2 vCPUs and 8 GB."""
     architecture: Architecture = "x86_64"
+    """The CPU architecture."""
     zones: tuple[str, ...] = ()
+    """The control plane's zones. Defaults to all."""
     disk: Gibibytes = 40
+    """The disk size in GiB."""
 
 
 class NodePool(_Settings, frozen=True, kw_only=True):
-    """A pool of identical worker machines.
-
-    `count` is the current size, between `min` and `max` (None is unbounded). With `max`, `kubeforge watch`
-    scales the pool. `zones` and `image` default to the cluster's. The cloud may reclaim `spot` machines.
-    Machines that are listed in `without` or no longer match these settings are replaced.
-    """
+    """A pool of identical worker machines."""
 
     name: Annotated[str, msgspec.Meta(pattern=POOL_NAME, description=POOL_NAME_DESCRIPTION)]
     count: Count = 2
@@ -54,33 +50,35 @@ class NodePool(_Settings, frozen=True, kw_only=True):
     max: Count | None = None
     without: tuple[str, ...] = ()
     size: str = ""
+    """The instance type, with the same default as `cloud.control_plane.size`."""
     architecture: Architecture = "x86_64"
+    """The CPU architecture."""
     zones: tuple[str, ...] = ()
+    """The pool's zones. Defaults to all."""
     disk: Gibibytes = 40
+    """The disk size in GiB."""
     image: str = ""
+    """The machine image. Defaults to `cloud.image`, or Debian's for another architecture."""
     spot: bool = False
+    """Uses spot instances, which the cloud can reclaim."""
     labels: dict[str, str] = {}
     taints: tuple[dict[str, str], ...] = ()
     kubelet: kubelets.KubeletSettings = kubelets.KubeletSettings()
 
 
 class AccessSettings(_Settings, frozen=True, kw_only=True):
-    """How administrators reach the machines.
-
-    `mode` is `bastion`, `public` (each machine has a public address), `private` (machines and API are
-    reachable only from a connected network), `ssm` (AWS Session Manager) or `iap` (Google Identity-Aware
-    Proxy).
-
-    `ssh_from` and `api_from` are the external networks allowed to reach SSH and the API. `nodes_from` lists
-    the networks of nodes outside the cloud.
-    """
+    """How administrators reach the machines."""
 
     mode: Literal["bastion", "public", "private", "ssm", "iap"] = "bastion"
+    """[How you reach the machines](cloud.md#ssh-access)."""
     ssh_from: tuple[ipaddress.IPv4Network, ...] = (ipaddress.IPv4Network("0.0.0.0/0"),)
+    """The networks that may connect to SSH."""
     api_from: tuple[ipaddress.IPv4Network, ...] = (ipaddress.IPv4Network("0.0.0.0/0"),)
+    """The networks that may connect to the API."""
     nodes_from: tuple[ipaddress.IPv4Network, ...] = ()
+    """The networks of [your own machines](cloud.md#hybrid-clusters) that join as nodes."""
     metrics: bool = False
-    """Whether nodes reach each other's metrics ports."""
+    """Opens the metrics ports between nodes. `monitoring.enabled` implies it."""
 
     def is_public(self, *, node: bool) -> bool:
         """Return whether a machine gets a public address. Nodes get one only in `public` mode."""
@@ -88,14 +86,12 @@ class AccessSettings(_Settings, frozen=True, kw_only=True):
 
 
 class DnsSettings(_Settings, frozen=True, kw_only=True):
-    """A DNS name for the API in an existing zone.
-
-    `zone` is the ID of an AWS hosted zone or a GCP managed zone, or Azure's
-    /subscriptions/.../dnsZones/<domain>.
-    """
+    """A DNS name for the API in an existing zone."""
 
     name: str = ""
+    """A DNS name for the API. Defaults to the load balancer's own name."""
     zone: str = ""
+    """The cloud's ID of the existing DNS zone for that name."""
 
 
 class ExistingNetwork(_Settings, frozen=True, kw_only=True):
@@ -110,10 +106,16 @@ class ExistingNetwork(_Settings, frozen=True, kw_only=True):
     """
 
     network: str = ""
+    """The name or ID of an [existing network](cloud.md#use-an-existing-vpc)."""
     vpc: str = ""
+    """The AWS name for `cloud.existing.network`."""
     private: tuple[str, ...] = ()
+    """Existing subnets for the machines. AWS needs one for each of `cloud.zones`."""
     public: tuple[str, ...] = ()
+    """Existing subnets for resources with a public address, in the same form."""
     security_groups: tuple[str, ...] = ()
+    """Additional security groups for all machines: application security groups in Azure, and network tags in
+    Google Cloud."""
 
     @property
     def network_id(self) -> str:
@@ -121,33 +123,49 @@ class ExistingNetwork(_Settings, frozen=True, kw_only=True):
 
 
 class CloudSettings(_Settings, frozen=True, kw_only=True):
-    """A cluster's machines and network in a cloud.
-
-    `region` is required, and `zones` defaults to its first three. `project` is for GCP and `subscription` for
-    Azure. `backend` is any Pulumi backend and defaults to the state directory. `image` defaults to the
-    official image of `debian_release`. `csi` installs the cloud's CSI driver. `bastion_size` and
-    `haproxy_size` default to a small size of the cloud. Nodes may pull from the private `registries`.
-    """
+    """A cluster's machines and network in a cloud."""
 
     region: str = ""
+    """The region, which every [cloud](cloud.md) requires."""
     zones: tuple[str, ...] = ()
+    """The availability zones. Defaults to the region's first three."""
     project: str = ""
+    """The project. Required in Google Cloud."""
     subscription: str = ""
+    """The Azure subscription. Defaults to the one that `az account show` prints."""
     network: ipaddress.IPv4Network = ipaddress.IPv4Network("10.80.0.0/16")
+    """The CIDR of the new or existing network."""
     existing: ExistingNetwork = ExistingNetwork()
+    """An existing network to use instead of creating one."""
     control_plane: ControlPlaneMachines = ControlPlaneMachines()
+    """The control-plane machines."""
     pools: tuple[NodePool, ...] = (NodePool(name="default"),)
+    """The [worker pools](#each-of-cloudpools). Defaults to one named `default` with 2 machines."""
     api_load_balancer: Literal["cloud", "haproxy"] = "cloud"
+    """Puts the API behind the load balancer of the `cloud`, or behind `haproxy` machines."""
     access: AccessSettings = AccessSettings()
+    """How administrators reach the machines and the API."""
     dns: DnsSettings = DnsSettings()
+    """A DNS name for the API in an existing zone."""
     image: str = ""
+    """The cloud's ID of the image for machines with the control plane's architecture. Defaults to the
+    official Debian image."""
     tags: dict[str, str] = {}
+    """Tags for all cloud resources."""
     backend: str = ""
+    """A backend for Pulumi's state. Defaults to the state directory."""
     csi: bool = True
+    """Installs the cloud's CSI driver and a default StorageClass."""
     debian_release: DebianRelease | None = None
+    """The release of the Debian image for new machines. By default, a new cluster gets `13`, and one that was
+    created with `12` keeps it."""
     bastion_size: str = ""
+    """The bastion's x86-64 machine size. Defaults to a small one."""
     haproxy_size: str = ""
+    """The x86-64 size of the `haproxy` machines. Defaults to a small one."""
     registries: tuple[str, ...] = ()
+    """The cloud's [private registries](cloud.md#private-container-registries) from which the nodes may pull
+    images."""
 
     def image_for(self, architecture: Architecture) -> str:
         """Return `image`, which is built for the control plane's architecture, or "" for Debian's."""

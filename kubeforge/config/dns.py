@@ -19,19 +19,26 @@ STANDARD_PORT, OWN_PORT = 53, 10253
 
 
 class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Who serves DNS for pods, and how names outside the cluster are resolved.
-
-    `stub_domains` maps domains to their name servers, and `hosts` maps names to their addresses.
-    """
+    """Who serves DNS for pods, and how names outside the cluster are resolved."""
 
     provider: Literal["kubeforge", "coredns", "external"] = "kubeforge"
+    """[Who serves DNS](services.md#coredns-and-other-dns-servers): `kubeforge`, `coredns` or `external`. If
+    it is not set, new clusters with Calico or Cilium also get CoreDNS."""
     address: families.Address | None = None
+    """The IP address of the pods' name server. Defaults to the tenth address of `service_cidr`."""
     port: Literal[53, 10253] | None = None
+    """The [port of `cluster-dns`](services.md#port-53-of-the-nodes) on the control plane: `10253` or `53`.
+    New clusters default to `10253`."""
     upstream_servers: tuple[str, ...] = ()
+    """The servers for external names, instead of those in `/etc/resolv.conf`."""
     stub_domains: dict[str, tuple[str, ...]] = {}
+    """Domains that have their own servers: `{corp.example: [192.0.2.53]}`."""
     hosts: dict[str, tuple[str, ...]] = {}
+    """Static names with their addresses: `{git.example: [192.0.2.7]}`."""
     image: str = "registry.k8s.io/coredns/coredns:v1.12.1"
+    """The image of CoreDNS."""
     replicas: Annotated[int, msgspec.Meta(ge=1, le=100)] = 2
+    """The number of CoreDNS pods."""
 
 
 def service_address(settings: DnsSettings, services: families.Network) -> families.Address:

@@ -17,32 +17,52 @@ _PROXY_LISTS = ("trusted_proxies", "proxy_protocol_sources")
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for serving Ingresses and Gateways of the class `kubeforge`.
-
-    `node_selector` confines the gateway to the nodes that have these labels in the inventory.
-    `timeout` is how long a pod may take to send the next part of its response. `max_connections` applies per
-    node. `access_log` makes HAProxy log each request.
-    """
+    """Settings for serving Ingresses and Gateways of the class `kubeforge`."""
 
     enabled: bool = False
+    """Serves [Ingresses and Gateways](ingress.md) on ports 80 and 443 of the nodes."""
     node_selector: dict[str, str] = {}
+    """Runs the gateway only on the [nodes with these labels](ingress.md#gateway-nodes) in the inventory. No
+    other node can read TLS keys."""
     http_port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 80
+    """The nodes' [port](ingress.md#ports) for HTTP."""
     https_port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 443
+    """The nodes' port for HTTPS."""
     timeout: datetime.timedelta = datetime.timedelta(seconds=60)
+    """How long to wait for the next part of a pod's response."""
     max_connections: Annotated[int, msgspec.Meta(ge=1, le=500_000)] = 8000
+    """The maximum number of client connections on each node."""
     access_log: bool = True
+    """Logs each request to the journal of the unit `gateway-haproxy`."""
     max_header_kib: Annotated[int, msgspec.Meta(ge=16, le=256)] = 32
+    """The maximum size of a request's or response's headers. Each active request uses buffers of this
+    size."""
     nginx_class: bool = False
+    """Also serves Ingresses of the [class `nginx`](ingress-nginx.md)."""
     classes: tuple[str, ...] = ()
+    """Further IngressClasses to serve like the class `nginx`, such as `internal`."""
     default_certificate: str = ""
+    """The TLS Secret, as `namespace/name`, for hosts without a certificate."""
     external_names: bool | None = None
+    """Whether backends can be [ExternalName Services](ingress-nginx.md#externalname-services). If unset, only
+    those of the classes `nginx` and `gateway.classes` can."""
     shared_client_cas: tuple[str, ...] = ()
+    """The Secrets, as `namespace/name`, that `auth-tls-secret` can name from any namespace."""
     exclusive_hosts: bool = False
+    """A host name [belongs to the namespace](ingress.md#host-ownership) that claimed it first."""
     shared_hosts: tuple[str, ...] = ()
+    """The host names that every namespace can use nevertheless. `*.example.com` shares all names below that
+    domain."""
     restrict_auth_urls: bool = False
+    """An [`auth-url`](ingress-nginx.md#authentication) can only name a Service of its own namespace, or one
+    of `gateway.auth_url_hosts`."""
     auth_url_hosts: tuple[str, ...] = ()
+    """The host names, wildcards and IPv4 addresses that every namespace's `auth-url` can name."""
     trusted_proxies: tuple[str, ...] = ()
+    """The addresses and CIDRs of [proxies](ingress.md#behind-another-proxy) whose `X-Forwarded-For` and
+    `X-Forwarded-Proto` are used."""
     proxy_protocol_sources: tuple[str, ...] = ()
+    """The addresses and CIDRs of load balancers that must send a PROXY protocol header."""
 
     @property
     def ports(self) -> tuple[int, int]:

@@ -16,10 +16,15 @@ class HttpProxySettings(msgspec.Struct, frozen=True, kw_only=True):
     """Proxy settings. `url` is used for all requests, unless `https_url` is set for HTTPS."""
 
     url: str = ""
+    """The [proxy for apt and containerd](install.md#http-proxy), such as `http://proxy.example.org:3128`."""
     https_url: str = ""
+    """The proxy for HTTPS requests, if it is not `url`."""
     username: str = ""
+    """The proxy's user name."""
     password: str = ""
+    """The proxy's password."""
     no_proxy: tuple[str, ...] = ()
+    """Hosts, domains and CIDRs to reach directly, besides the cluster's own."""
 
     def urls_by_scheme(self) -> dict[str, str]:
         """Return the proxy for each scheme that has one, with the credentials in the URL."""

@@ -40,37 +40,60 @@ Problems = Iterator[tuple[tuple[str, ...], str]]
 
 
 class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Kubelet settings that can differ between machines.
-
-    `reserved_memory` is keyed by NUMA node and resource. If it is empty, all reserved memory is on node 0.
-    """
+    """Kubelet settings that can differ between machines."""
 
     max_pods: Annotated[int, msgspec.Meta(ge=1, le=2500)] | None = None
+    """The maximum number of pods. Defaults to 110."""
     pod_pids_limit: Annotated[int, msgspec.Meta(ge=-1, le=4194304)] | None = None
+    """The maximum number of processes in a pod. Defaults to 4096 in a hardened cluster."""
     system_reserved: dict[str, str] = {}
+    """Resources that are reserved for the system: `{cpu: 500m, memory: 1Gi}`."""
     kube_reserved: dict[str, str] = {}
+    """Resources that are reserved for the Kubernetes components. [Control-plane machines have a
+    default](nodes.md#memory-reserved-for-the-control-plane)."""
     reserved_system_cpus: Annotated[
         str, msgspec.Meta(pattern=_CPUS, description="CPUs such as 0-1 or 0,2")
     ] = ""
+    """Specific CPUs to reserve instead of a quantity, such as `0-1`."""
     reserved_memory: dict[str, dict[str, str]] = {}
+    """The reserved memory of each NUMA node, for `memory_manager_policy`: `{0: {memory: 1Gi}}`. By default
+    all of it is on node 0."""
     eviction_hard: dict[str, str] = {}
+    """Hard eviction thresholds: `{memory.available: 500Mi}`. Omitted signals keep their defaults."""
     eviction_soft: dict[str, str] = {}
+    """Soft eviction thresholds."""
     eviction_soft_grace_period: dict[str, str] = {}
+    """How long each soft threshold must be exceeded: `{memory.available: 1m}`."""
     cpu_manager_policy: Literal["", "none", "static"] = ""
+    """The CPU Manager policy: `none` or `static`."""
     cpu_manager_policy_options: dict[str, str] = {}
+    """The CPU Manager's options: `{full-pcpus-only: "true"}`."""
     memory_manager_policy: Literal["", "None", "Static"] = ""
+    """The Memory Manager policy: `None` or `Static`."""
     topology_manager_policy: Literal["", "none", "best-effort", "restricted", "single-numa-node"] = ""
+    """The Topology Manager policy."""
     topology_manager_policy_options: dict[str, str] = {}
+    """The Topology Manager's options."""
     topology_manager_scope: Literal["", "container", "pod"] = ""
+    """Aligns resources for each `container` or for the whole `pod`."""
     image_gc_high_threshold_percent: Percent | None = None
+    """The disk usage at which image garbage collection starts. Defaults to 85."""
     image_gc_low_threshold_percent: Percent | None = None
+    """The disk usage at which image garbage collection stops. Defaults to 80."""
     container_log_max_size: str = ""
+    """The size at which a container's log file is rotated. Defaults to 10Mi."""
     container_log_max_files: Annotated[int, msgspec.Meta(ge=2, le=1000)] | None = None
+    """How many log files are kept for each container. Defaults to 5."""
     shutdown_grace_period: str = ""
+    """How long graceful node shutdown waits for pods, such as `60s`."""
     shutdown_grace_period_critical_pods: str = ""
+    """The part of that period for critical pods, which are stopped last."""
     allowed_unsafe_sysctls: tuple[str, ...] = ()
+    """The unsafe sysctls that pods may set: `[net.core.somaxconn]`."""
     config: dict[str, Any] = {}
+    """Other KubeletConfiguration fields, except those that follow from cluster settings."""
     flags: dict[str, str] = {}
+    """Kubelet flags without dashes, which override `component_flags.kubelet`: `{v: 4}`."""
 
 
 def configuration_overrides(

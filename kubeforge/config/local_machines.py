@@ -69,24 +69,34 @@ class LocalPool(msgspec.Struct, frozen=True, kw_only=True):
     """A pool of identical workers. The fields mean the same as in `cloud.NodePool`."""
 
     name: Annotated[str, msgspec.Meta(pattern=cloud.POOL_NAME, description=cloud.POOL_NAME_DESCRIPTION)]
+    """The pool's name. Its machines are named `<name>-1`, `<name>-2` and so on."""
     count: cloud.Count = 2
+    """The number of machines, between `min` and `max`. [`watch`](watch.md#cluster-autoscaling) changes it."""
     min: cloud.Count | None = None
+    """The size below which `watch` does not scale the pool. Defaults to zero."""
     max: cloud.Count | None = None
+    """The size up to which `watch` scales the pool. Without it, the pool is not autoscaled."""
     size: str = ""
+    """Each machine's resources: `cpu=1,memory=2Gi`. An omitted resource defaults to the whole computer's."""
     without: tuple[str, ...] = ()
+    """Machines to drain and replace, such as `[<name>-2]`."""
     labels: dict[str, str] = {}
+    """Node labels."""
     taints: tuple[dict[str, str], ...] = ()
+    """Node taints: `[{key: dedicated, value: gpu, effect: NoSchedule}]`."""
     kubelet: kubelets.KubeletSettings = kubelets.KubeletSettings()
+    """A mapping of [kubelet settings](#a-machines-kubelet)."""
 
 
 class LocalSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Machines that KubeForge starts on this computer.
-
-    `network` is their subnet, whose first address is this computer's; `image` is `full` (service packages
-    inside) or `bare`; `release` is the Debian (bookworm, trixie) or Ubuntu (jammy, noble, resolute) release.
-    """
+    """Machines that KubeForge starts on this computer."""
 
     network: families.Networks = families.parse("10.77.0.0/24")
+    """The subnet of `provider: local`, or one of each IP family. This computer gets the first address. A
+    dual-stack cluster gets a generated second subnet by default."""
     image: Literal["full", "bare"] = "full"
+    """`full` has the service packages preinstalled. With `bare`, the roles install them."""
     release: Literal["bookworm", "trixie", "jammy", "noble", "resolute"] = "bookworm"
+    """Debian `bookworm` or `trixie`, or Ubuntu `jammy`, `noble` or `resolute`."""
     pools: tuple[LocalPool, ...] = ()
+    """[Pools of workers](#each-of-localpools), in addition to the machines in the inventory."""

@@ -22,26 +22,34 @@ _BACKENDS_BY_SETTING = {"tenant": ("loki",), "index": ("elasticsearch", "opensea
 
 
 class LogSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The log backend and what is sent to it. Nothing is sent without `store` and `url`.
-
-    `labels` are added to every line, and `pod_labels` selects pod labels to add. `audit` and `journal` add
-    the API audit log and the journal of the cluster's units. `disk` limits the unsent logs that a node keeps
-    after the kubelet has deleted them.
-    """
+    """The log backend and what is sent to it. Nothing is sent without `store` and `url`."""
 
     store: Kind = ""
+    """The backend to which the nodes [ship logs](logs.md). Disabled if empty."""
     url: str = ""
+    """The backend's URL. A syslog server's starts with `tls://` or `tcp://`."""
     username: str = ""
+    """The backend's user name."""
     password: str = ""
+    """The backend's password."""
     token: str = ""
+    """A bearer token or an Elasticsearch API key, instead of a password."""
     ca: str = ""
+    """The backend's CA certificate (PEM), if the system does not trust it."""
     tenant: str = ""
+    """The tenant, for a multi-tenant Loki."""
     index: str = ""
+    """The index or data stream. Defaults to `logs-kubernetes-default`."""
     labels: dict[str, str] = {}
+    """Labels to add to every line: `{cluster: production}`."""
     pod_labels: tuple[str, ...] = ()
+    """The pod labels to add to each pod's lines: `[app]`."""
     audit: bool = False
+    """Also sends the API servers' audit log."""
     journal: bool = False
+    """Also sends the journal of the cluster's systemd units."""
     disk: str = "1Gi"
+    """The disk space on each node for unsent logs that the kubelet has already deleted."""
 
 
 def validate_settings(settings: LogSettings) -> Iterator[tuple[str, str]]:

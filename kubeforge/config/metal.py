@@ -15,40 +15,39 @@ POOL_NAME = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 
 
 class MetalPool(msgspec.Struct, frozen=True, kw_only=True):
-    """A named address pool, which Services select with the annotation `kubeforge.io/address-pool`.
-
-    With `auto_assign`, other Services also use it once the earlier pools are exhausted.
-    """
+    """A named address pool, which Services select with the annotation `kubeforge.io/address-pool`."""
 
     name: Annotated[str, msgspec.Meta(pattern=POOL_NAME, description="lowercase letters, digits and dashes")]
+    """The name for the annotation `kubeforge.io/address-pool`."""
     addresses: tuple[str, ...]
+    """A list in the format of `metal_load_balancer.addresses`."""
     auto_assign: bool = True
+    """Also serves Services that name no pool, once the earlier pools are exhausted."""
     avoid_buggy_addresses: bool = False
+    """Skips addresses that end in .0 or .255."""
 
 
 class MetalLoadBalancerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Unused addresses in the nodes' network to assign to `LoadBalancer` Services.
-
-    `addresses` is the pool `default` and accepts ranges (10.0.0.10-10.0.0.20), CIDRs and single addresses.
-    `pools` adds more. Without addresses the feature is off. Dual-stack Services get one of each family.
-    `avoid_buggy_addresses` skips those that end in .0 and .255.
-
-    keepalived announces them on `interface`, by default the one with the machine's address. Within an IP
-    family, each address uses one virtual router ID from `router_ids`.
-
-    With `node_addresses`, Services get ports on the nodes' own addresses instead.
-    """
+    """Unused addresses in the nodes' network to assign to `LoadBalancer` Services."""
 
     node_addresses: bool = False
+    """Serves the Services on [the nodes' own addresses](services.md#on-the-nodes-own-addresses), instead of
+    address pools."""
     addresses: tuple[str, ...] = ()
+    """The pool `default`: unused addresses in the machines' network, as ranges (`192.0.2.100-192.0.2.120`),
+    CIDRs or single addresses. Without any, load balancers are disabled."""
     avoid_buggy_addresses: bool = False
+    """Skips addresses that end in .0 or .255."""
     pools: tuple[MetalPool, ...] = ()
+    """Additional [address pools](#each-of-metal_load_balancerpools)."""
     interface: Annotated[
         str, msgspec.Meta(pattern=r"^[^\s/]{0,15}$", description="the name of a network interface, like eth0")
     ] = ""
+    """The interface that announces the addresses. Defaults to the one with the machine's address."""
     router_ids: Annotated[
         str, msgspec.Meta(pattern=r"^[0-9]{1,3}-[0-9]{1,3}$", description="a range like 100-250")
     ] = "100-250"
+    """The VRRP router IDs. Each address of an IP family needs one. `api.vip` uses 51, so exclude that."""
 
     @property
     def parsed_ranges(self) -> tuple[address_ranges.AddressRange, ...]:

@@ -32,3 +32,5 @@ class MonitoringSettings(msgspec.Struct, frozen=True, kw_only=True):
     """With `enabled`, every component on the nodes has an authenticated metrics endpoint and a Service."""
 
     enabled: bool = False
+    """Lets Prometheus discover and [scrape the components](metrics.md#scraping-with-prometheus) with a
+    token."""

@@ -13,20 +13,20 @@ DIRECTORY_PATTERN = r"^(/(?!\.\.?(/|$))[A-Za-z0-9._-]+){2,}$"
 
 
 class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of the StorageClass for node-local volumes.
-
-    `enabled` defaults to true outside clouds. `path` is the volume directory on each node. `default` makes it
-    the default StorageClass, unless the cluster already has one. `classes` are more names for the class.
-    """
+    """Settings of the StorageClass for node-local volumes."""
 
     enabled: bool | None = None
+    """Enables [local volumes](storage.md#local-persistent-volumes). Defaults to `true` outside clouds.
+    `false` is rejected while volumes exist."""
     path: Annotated[
         str,
         msgspec.Meta(
             pattern=DIRECTORY_PATTERN, description="a directory like /srv/volumes, not directly below /"
         ),
     ] = "/var/lib/kubeforge/volumes"
+    """A dedicated directory on every node. It cannot be changed while it has volumes."""
     default: bool = True
+    """Makes this the default StorageClass, unless the cluster has another one."""
     classes: tuple[
         Annotated[
             str,
@@ -36,6 +36,8 @@ class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
         ],
         ...,
     ] = ()
+    """More StorageClasses for the same volumes, such as `[local-path]` for manifests that were written for
+    k3s. An existing class of that name is replaced."""
 
 
 def is_enabled(settings: NodeStorageSettings, provider: str) -> bool:

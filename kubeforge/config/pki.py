@@ -14,6 +14,10 @@ class PkiSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Key algorithm and lifetimes. A certificate is reissued within `renew_before` of its expiry."""
 
     algorithm: Algorithm = "ecdsa-p256"
+    """The algorithm for new keys."""
     ca_lifetime: datetime.timedelta = datetime.timedelta(days=3650)
+    """The lifetime of the CAs, which the first `up` creates."""
     leaf_lifetime: datetime.timedelta = datetime.timedelta(days=365)
+    """The lifetime of all other certificates."""
     renew_before: datetime.timedelta = datetime.timedelta(days=30)
+    """A certificate is renewed this long before it expires."""

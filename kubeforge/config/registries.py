@@ -16,19 +16,20 @@ _HUB = {"docker.io": "registry-1.docker.io"}
 
 
 class RegistrySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How nodes pull from one registry. The settings also apply when it is used as a mirror.
-
-    `mirrors` are tried in order, then the registry itself if `fallback` is set. `username` and `password` are
-    for pods without pull secrets. `ca` holds CA certificates (PEM). `insecure` allows any certificate and
-    plain HTTP.
-    """
+    """How nodes pull from one registry. The settings also apply when it is used as a mirror."""
 
     mirrors: tuple[str, ...] = ()
+    """Mirror URLs, which are tried in order before the registry."""
     fallback: bool = True
+    """Contacts the registry itself if the mirrors fail."""
     username: str = ""
+    """The user name for pods without an image pull secret."""
     password: str = ""
+    """The user's password."""
     ca: str = ""
+    """The registry's CA certificates (PEM)."""
     insecure: bool = False
+    """Skips TLS verification and allows plain HTTP."""
 
 
 def validate_settings(registries: Mapping[str, RegistrySettings]) -> Iterator[tuple[tuple[str, ...], str]]:

@@ -22,19 +22,19 @@ Problems = Iterator[tuple[tuple[str, ...], str]]
 
 
 class RuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """An additional runtime handler, exposed as a RuntimeClass of the same name.
-
-    `path` is a runc-compatible binary or a containerd shim (`containerd-shim-...`) on the machines, as
-    gVisor, Kata Containers and Wasm provide. `crun` needs no path, because it is installed. `config` is the
-    shim's configuration file, and `annotations` are patterns of pod annotations to pass on. `overhead` is the
-    pod overhead, and `node_selector` selects the nodes that have the runtime.
-    """
+    """An additional runtime handler, exposed as a RuntimeClass of the same name."""
 
     path: str = ""
+    """The path of a runc-compatible program or a shim (`containerd-shim-...`). Omit it for `crun`, which is
+    installed automatically."""
     config: str = ""
+    """The shim's configuration file."""
     annotations: tuple[str, ...] = ()
+    """Patterns of pod annotations that are passed to the runtime: `[io.katacontainers.*]`."""
     overhead: dict[str, str] = {}
+    """The pod overhead: `{cpu: 250m, memory: 120Mi}`."""
     node_selector: dict[str, str] = {}
+    """The labels of the nodes that have this runtime. Defaults to all nodes."""
 
     @property
     def canonical_overhead(self) -> dict[str, str]:
@@ -43,12 +43,11 @@ class RuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ContainerRuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """An existing container runtime, reached at the CRI socket `endpoint`.
-
-    KubeForge neither installs nor configures it, and it pulls its images from registries.
-    """
+    """An existing container runtime, reached at the CRI socket `endpoint`."""
 
     endpoint: str = ""
+    """The CRI socket of [an existing runtime](nodes.md#cri-o). If it is empty, KubeForge installs
+    containerd."""
 
 
 def containerd_runtimes(runtimes: Mapping[str, RuntimeSettings]) -> list[dict[str, Any]]:

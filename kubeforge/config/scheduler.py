@@ -26,7 +26,9 @@ class SchedulerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Scheduler settings. `plugins` lists project directories or wheels, relative to the inventory."""
 
     plugins: tuple[str, ...] = ()
+    """[Scheduler plugins](scheduler-plugins.md), as wheels or directories with a `pyproject.toml`."""
     config: dict[str, Any] = {}
+    """Fields of the KubeSchedulerConfiguration, such as `profiles` and `extenders`."""
 
 
 def validate_settings(settings: SchedulerSettings) -> Iterator[tuple[tuple[str, ...], str]]:

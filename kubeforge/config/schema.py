@@ -50,59 +50,120 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: Annotated[
         str, msgspec.Meta(pattern=DNS_LABEL, description="lowercase letters, digits and dashes")
     ] = "kubeforge"
+    """The name of the cluster and of its state directory, `.kubeforge/<name>/`."""
     provider: Provider = "none"
+    """Where the machines come from: `none` for existing ones, `local` for this computer,
+    [`libvirt`](libvirt.md), or [the clouds](cloud.md) `aws`, `gcp` and `azure`."""
     local: local_machines.LocalSettings = local_machines.LocalSettings()
+    """Machines on this computer, for the provider local."""
     libvirt: vms.LibvirtSettings = vms.LibvirtSettings()
+    """The hypervisor and its VMs, for the provider libvirt."""
     cloud: clouds.CloudSettings = clouds.CloudSettings()
+    """The machines and network in AWS, Google Cloud or Azure."""
     kubernetes_version: str = "1.37.0"
+    """Only the default is supported."""
     datastore: Literal["etcd", "sqlite"] = "etcd"
+    """`etcd`, or `sqlite`, which is embedded in the API server and supports one control-plane machine."""
     software: software.SoftwareSettings = software.SoftwareSettings()
+    """Where etcd, containerd, runc and the CNI plugins come from."""
     upstream: upstream.UpstreamSettings = upstream.UpstreamSettings()
+    """Components that run upstream's binaries instead of KubeForge's services."""
     api: api_endpoint.ApiSettings = api_endpoint.ApiSettings()
+    """The address and names of the API endpoint."""
     pod_cidr: families.Networks = families.parse("10.244.0.0/16")
+    """The pod network: one CIDR, or one of each IP family for [dual-stack](networking.md#dual-stack). It [can
+    change later](migrations.md#the-pod-cidr)."""
     node_cidr_mask_size: Annotated[int, msgspec.Meta(ge=16, le=28)] = 24
+    """The prefix length of each node's pod range. Existing nodes need a
+    [migration](migrations.md#the-pod-cidr)."""
     node_cidr_mask_size_ipv6: Annotated[int, msgspec.Meta(ge=48, le=124)] = 64
+    """The prefix length of each node's IPv6 pod range."""
     service_cidr: families.Networks = families.parse("10.96.0.0/12")
+    """The Service network, from `/12` to `/27`, with the IP families in the order of `pod_cidr`. The API gets
+    the first address and cluster DNS the tenth."""
     extra_service_cidrs: tuple[families.Networks, ...] = ()
+    """[Further ranges](migrations.md#the-service-cidr) for Services."""
     cluster_domain: Annotated[
         str, msgspec.Meta(pattern=DNS_SUBDOMAIN, description="a lowercase domain like cluster.local")
     ] = "cluster.local"
+    """The cluster's DNS domain."""
     node_port_range: Annotated[
         str, msgspec.Meta(pattern=r"^[0-9]{1,5}-[0-9]{1,5}$", description="a range like 30000-32767")
     ] = "30000-32767"
+    """The port range for NodePort Services."""
     network: pod_network.NetworkSettings = pod_network.NetworkSettings()
+    """The pod network."""
     dns: dns.DnsSettings = dns.DnsSettings()
+    """Cluster DNS."""
     http_proxy: http_proxy.HttpProxySettings = http_proxy.HttpProxySettings()
+    """The HTTP proxy for apt and containerd."""
     metal_load_balancer: metal.MetalLoadBalancerSettings = metal.MetalLoadBalancerSettings()
+    """Addresses for Services of type LoadBalancer outside clouds."""
     node_storage: disks.NodeStorageSettings = disks.NodeStorageSettings()
+    """PersistentVolumes on the nodes' disks."""
     volume_tools: tuple[volume_tools.Tool, ...] = ()
+    """The [packages to install](storage.md#nfs-and-iscsi) on the nodes: any of `nfs`, `iscsi`, `lvm` and
+    `cryptsetup`. Removing an entry does not uninstall it."""
     gateway: gateway.GatewaySettings = gateway.GatewaySettings()
+    """The built-in controller for Ingress and the Gateway API."""
     kube_proxy: bool = True
+    """Set it to `false` if another program replaces kube-proxy."""
     proxy_mode: Literal["nftables", "iptables", "ipvs"] = "nftables"
+    """The [kube-proxy mode](services.md#kube-proxy-modes)."""
     proxy_config: dict[str, Any] = {}
+    """Further fields of the KubeProxyConfiguration, such as `nodePortAddresses`."""
     manage_firewall: bool = True
+    """Opens the cluster's ports in each machine's [host firewall](ports.md#host-firewalls)."""
     allow_untested_os: bool = False
+    """Accepts [derivatives and other releases](install.md#derivatives) of Debian and Ubuntu, with a
+    warning."""
     metrics_server: bool = True
+    """Serves the metrics API for `kubectl top` and the HPA. Disable it to install your own."""
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
+    """The [hardening profile](hardening.md#hardening-profiles): `none`, `standard`, `baseline` or
+    `restricted`. Defaults to `standard`, or to `none` for clusters that are older than this setting."""
     deny_external_ips: bool = False
+    """Rejects new [`externalIPs`](hardening.md#external-ips) of Services."""
     clean_up_legacy_tokens: bool = False
+    """Invalidates and then deletes unused [legacy service account
+    tokens](hardening.md#legacy-service-account-tokens)."""
     encryption_at_rest: Literal["", "none", "aescbc", "secretbox"] = ""
+    """How Secrets are encrypted in the datastore. Follows `hardening` by default. To encrypt existing
+    Secrets, run `kubectl get secrets -A -o json | kubectl replace -f -` after `up`."""
     cgroup_driver: Literal["", "systemd", "cgroupfs"] = ""
+    """`systemd` or `cgroupfs`. Detected if empty."""
     pki: pki.PkiSettings = pki.PkiSettings()
+    """The key algorithm and the lifetimes of certificates."""
     backup: backups.BackupSettings = backups.BackupSettings()
+    """Scheduled backups. They are off without a schedule."""
     images: images.ImageSettings = images.ImageSettings()
+    """The images that KubeForge itself uses, and archives to import."""
     logs: logs.LogSettings = logs.LogSettings()
+    """Log shipping to Loki, Elasticsearch, OpenSearch or syslog."""
     monitoring: monitoring.MonitoringSettings = monitoring.MonitoringSettings()
+    """Scraping by Prometheus."""
     upgrade: upgrade.UpgradeSettings = upgrade.UpgradeSettings()
+    """How changes roll out to running nodes."""
     watch: watching.WatchSettings = watching.WatchSettings()
+    """Continuous reconciliation and autoscaling with `kubeforge watch`."""
     registries: dict[str, registries.RegistrySettings] = {}
+    """[Mirrors and credentials](#each-of-registries) by registry name, such as `registry.example.com:5000`.
+    `*` matches all others."""
     container_runtime: runtimes.ContainerRuntimeSettings = runtimes.ContainerRuntimeSettings()
+    """An existing CRI runtime to use instead of containerd."""
     runtimes: dict[str, runtimes.RuntimeSettings] = {}
+    """[Additional runtimes](#each-of-runtimes), by the name of their RuntimeClass."""
     addons: tuple[addons.AddonSettings, ...] = ()
+    """The [add-ons](#each-of-addons) to install, in order."""
     feature_gates: dict[str, bool] = {}
+    """`GenericWorkload: true` enables [PodGroups](compatibility.md#scheduler). No other feature gate can be
+    changed."""
     component_flags: dict[str, dict[str, str]] = {}
+    """Extra flags for each component, without dashes: `{kube-apiserver: {max-requests-inflight: "800"}}`."""
     scheduler: scheduling.SchedulerSettings = scheduling.SchedulerSettings()
+    """Scheduler plugins and profiles."""
     log_verbosity: Annotated[int, msgspec.Meta(ge=0, le=10)] = 2
+    """The log level, as with klog's `-v`."""
 
     @property
     def is_hosted(self) -> bool:

@@ -91,18 +91,27 @@ class Versions(msgspec.Struct, frozen=True, kw_only=True):
     """The version of each program. One that is not pinned needs an entry in `checksums`."""
 
     etcd: Version = "3.6.14"
+    """The etcd release, from 3.4 to 3.7."""
     containerd: Version = "2.3.4"
+    """The containerd release."""
     runc: Version = "1.4.3"
+    """The runc release."""
     cni_plugins: Version = "1.9.1"
+    """The reference CNI plugins' release."""
 
 
 class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Where the programs that KubeForge does not write come from."""
 
     source: Literal["distribution", "upstream"] = "distribution"
+    """[Where they come from](software.md): `distribution` or `upstream`. `kubeforge init` writes
+    `upstream`."""
     mirror: str = ""
+    """A directory or URL that has the release files."""
     versions: Versions = Versions()
+    """The version of each program."""
     checksums: dict[str, str] = {}
+    """SHA-256 or SHA-512 of other releases, by keys like `etcd-3.6.15-amd64`."""
 
 
 class Release(msgspec.Struct, frozen=True, order=True):

@@ -24,11 +24,7 @@ CheckName = Literal[
 
 
 class UpgradeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How changes roll out to running nodes.
-
-    `batch` is the number or percentage of nodes changed at a time. `drain` is when to drain them first:
-    `reboot`, `always` or `never`. `skip_checks` names the health checks that a deliberate setting breaks.
-    """
+    """How changes roll out to running nodes."""
 
     batch: (
         int
@@ -39,5 +35,8 @@ class UpgradeSettings(msgspec.Struct, frozen=True, kw_only=True):
             ),
         ]
     ) = "10%"
+    """The number or percentage of workers that an [upgrade](upgrade.md) or a rollout changes at a time."""
     drain: Literal["reboot", "always", "never"] = "reboot"
+    """When to drain a node before changing it."""
     skip_checks: tuple[CheckName, ...] = ()
+    """The [checks](operate.md#what-users-need) that rollouts, the verification and `status` leave out."""

@@ -17,16 +17,15 @@ OLDEST_REPLACED_VERSION = (1, 34)
 
 
 class UpstreamSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Selects the components that run upstream's binaries, and where those come from.
-
-    `components` applies to every machine that has no entry in `machines`.
-
-    The binaries are in the directory `path`. Without one, they come from the release archive of `version`.
-    """
+    """Selects the components that run upstream's binaries, and where those come from."""
 
     version: Annotated[
         str, msgspec.Meta(pattern=r"^(v?1\.[0-9]+\.[0-9]+)?$", description="a full version like 1.37.0")
     ] = ""
+    """The Kubernetes version of [upstream's binaries](upstream.md), 1.33 or newer."""
     path: str = ""
+    """The directory that has them. Without it, the release archive is downloaded."""
     components: Selection = ()
+    """The components that run upstream's binary."""
     machines: dict[str, Selection] = {}
+    """The same list for single machines, by name. It replaces `components`."""
