@@ -1,4 +1,4 @@
-"""Writes file names into OpenSSH's options, which split values at spaces and expand percent signs.
+"""Writes file names into OpenSSH's options, which split values at spaces and expand `%` and `${NAME}`.
 
 Source: ssh_config(5), "TOKENS".
 """
@@ -10,16 +10,20 @@ import re
 
 NON_INTERACTIVE_ARGS = ("-o", "RemoteCommand=none", "-o", "RequestTTY=no", "-o", "ClearAllForwardings=yes")
 """Overrides what users configure for their interactive logins, and what would break our commands."""
+_DOLLAR = "KUBEFORGE_DOLLAR_SIGN"
 
 
 def escape_path(path: str | os.PathLike[str]) -> str:
     """Return a path as it must be written between double quotes."""
-    return re.sub(r'[\\"]', r"\\\g<0>", os.fspath(path)).replace("%", "%%")
+    text = re.sub(r'[\\"]', r"\\\g<0>", os.fspath(path)).replace("%", "%%")
+    if "${" in text:
+        os.environ[_DOLLAR] = "$"  # ssh has no escape for this, but does not expand a variable's value again.
+    return text.replace("${", f"${{{_DOLLAR}}}{{")
 
 
 def unescape_path(text: str) -> str:
     """Undo `escape_path`."""
-    return re.sub(r'\\([\\"])', r"\1", text).replace("%%", "%")
+    return re.sub(r'\\([\\"])', r"\1", text).replace("%%", "%").replace(f"${{{_DOLLAR}}}", "$")
 
 
 def known_hosts_args(path: str | os.PathLike[str]) -> list[str]:

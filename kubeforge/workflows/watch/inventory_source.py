@@ -6,7 +6,8 @@ import contextlib
 from collections.abc import Callable
 
 from kubeforge import errors
-from kubeforge.inventory import model
+from kubeforge.config import software
+from kubeforge.inventory import model, upstream
 from kubeforge.paths import expand_home
 from kubeforge.stages.addons import sources
 from kubeforge.stages.bundle import scheduler_plugins
@@ -51,9 +52,18 @@ class InventorySource:
 
 
 def local_files_fingerprint(inventory: model.Inventory) -> str:
-    """Return a text that changes with the add-ons' files, the image archives and the scheduler plugins."""
-    stamps = []
-    for name in (*inventory.settings.images.archives, *inventory.settings.scheduler.plugins):
+    """Return a text that changes with add-ons, image archives, scheduler plugins and upstream's binaries."""
+    settings, stamps = inventory.settings, []
+    components = {
+        name for node in inventory.cluster for name in upstream.upstream_components(inventory, node)
+    }
+    binaries = [
+        f"{settings.upstream.path}/{directory}/{name}"
+        for directory in (".", *software.ARCHITECTURES.values())
+        for name in sorted(components)
+        if settings.upstream.path
+    ]
+    for name in (*settings.images.archives, *settings.scheduler.plugins, *binaries):
         path = inventory.path.parent / expand_home(name)
         with contextlib.suppress(OSError):  # The run reports a missing file.
             for file in scheduler_plugins.source_files(path) if path.is_dir() else [path]:

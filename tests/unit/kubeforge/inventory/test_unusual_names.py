@@ -30,6 +30,17 @@ def test_ssh_key_of_an_unknown_user_is_a_relative_path(tmp_path):
     assert str(inventory.machines[0].ssh_key).endswith("~.ssh/key")
 
 
+@pytest.mark.parametrize("directory", ["programs", "programs/arm64"])
+def test_watch_notices_a_new_binary_of_upstream(tmp_path, directory):
+    inventory = load.load(
+        write(tmp_path, "upstream: {version: 1.37.0, path: programs, components: [kubelet]}")
+    )
+    (tmp_path / directory).mkdir(parents=True)
+    before = inventory_source.local_files_fingerprint(inventory)
+    (tmp_path / directory / "kubelet").touch()
+    assert inventory_source.local_files_fingerprint(inventory) != before
+
+
 def test_watch_notices_an_archive_whose_name_starts_with_a_tilde(tmp_path):
     inventory = load.load(write(tmp_path, "images: {archives: [~app.tar]}"))
     before = inventory_source.local_files_fingerprint(inventory)
@@ -43,6 +54,6 @@ def test_backup_directory_of_an_unknown_user_is_next_to_the_inventory(tmp_path):
 
 
 def test_binaries_in_the_directory_of_an_unknown_user_are_reported_as_missing(tmp_path):
-    inventory = load.load(write(tmp_path, "upstream: {version: 1.34.3, path: ~binaries}"))
-    with pytest.raises(errors.BundleError, match=r"cannot read .*~binaries/kubelet"):
+    inventory = load.load(write(tmp_path, "upstream: {version: 1.34.3, path: programsaries}"))
+    with pytest.raises(errors.BundleError, match=r"cannot read .*programsaries/kubelet"):
         software.fetch_package(inventory, "kubelet", "1.34.3", "x86_64", print)

@@ -33,7 +33,9 @@ def test_ssh_control_sockets_fit_the_limit_of_macos(monkeypatch: pytest.MonkeyPa
     assert " " not in socket
 
 
-@pytest.mark.parametrize("path", ["/a b/c", "/it's/c", '/a "b"/c', "/100%/grün", "/a\\b/c", "/a #b/c"])
+@pytest.mark.parametrize(
+    "path", ["/a b/c", "/it's/c", '/a "b"/c', "/100%/grün", "/a\\b/c", "/a #b/c", "/${HOME}/c"]
+)
 def test_ssh_option_escaping_round_trips_file_names(path: str) -> None:
     assert ssh_options.unescape_path(ssh_options.escape_path(path)) == path
     command = ["ssh", "-F/dev/null", "-G", *ssh_options.known_hosts_args(path), "machine"]
