@@ -52,6 +52,14 @@ def test_quick_validation_accepts_only_what_full_validation_accepts() -> None:
     assert outcomes[True, True] > 10 * outcomes[False, True]
 
 
+def test_quick_validation_does_not_ratchet_a_forbidden_field_of_a_changed_object() -> None:
+    spec = {"type": "object", "properties": {"a": {"type": "integer"}}, "additionalProperties": False}
+    is_valid = quick_validation.compile_root_predicate({"type": "object", "properties": {"spec": spec}})
+    old = {"spec": {"a": 1, "z": 1}}
+    assert is_valid({**old, "status": {}}, old)
+    assert not is_valid({"spec": {"a": 2, "z": 1}}, old)
+
+
 def test_object_is_reported_as_pruned_only_if_pruning_changes_nothing() -> None:
     outcomes: collections.Counter[bool] = collections.Counter()
     for seed, schema, writes in histories(600):
