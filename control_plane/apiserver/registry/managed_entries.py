@@ -250,7 +250,7 @@ def restore_if_invalid_after_admission(obj: Object, before: list[Object] | None,
     if not isinstance(metadata, dict):
         return
     entries = metadata.get("managedFields")
-    if entries is before or entries is None:
+    if entries is before or entries is None or entries == before:
         return
     problem = _first_validation_error(entries)
     if not problem:

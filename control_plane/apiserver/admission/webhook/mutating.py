@@ -77,7 +77,8 @@ class MutatingAdmissionWebhook(plugin.Plugin):
                 reinvocation.required = True
             if webhook.reinvoke:
                 state.invoked_webhooks.add(webhook.key)
-        if reinvocation.required and not reinvocation.again:
+        # The copy only decides whether to reinvoke the webhooks that have not seen a later change.
+        if reinvocation.required and not reinvocation.again and state.invoked_webhooks:
             state.last_output_object = deep_copy(attributes.object)
 
     async def _invoke_with_failure_policy(
