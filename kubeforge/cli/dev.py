@@ -14,13 +14,13 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
+from kubeforge.cli import help
 from kubeforge.cli import output as printing
 from kubeforge.cli.error_reporting import console, stderr
 from kubeforge.dev import background, launch
 from kubeforge.dev.check import model
 
-CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
-"""Arguments after the options belong to the user's command."""
+CONTEXT = help.DEV_CONTEXT
 _NOT_FOUND = 127
 _COMMAND = "a COMMAND"
 #: The options that start no cluster for the user, with the others that they use.

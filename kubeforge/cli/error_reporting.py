@@ -8,6 +8,7 @@ import shlex
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 
 import typer
@@ -30,8 +31,13 @@ stderr = output.Console(stderr=True)
 
 def run(app: typer.Typer, arguments: list[str]) -> int:
     """Run the application and return its exit code. No exception escapes."""
+    return report_outcome(lambda: app(args=arguments, prog_name="kubeforge", standalone_mode=False))
+
+
+def report_outcome(call: Callable[[], object]) -> int:
+    """Call an application, report its error if it has one, and return the exit code."""
     try:
-        code = app(args=arguments, prog_name="kubeforge", standalone_mode=False)
+        code = call()
         if code == INTERRUPTED:  # Typer turns Ctrl-C into this code by itself
             return _report_interrupt()
         return code if isinstance(code, int) else 0

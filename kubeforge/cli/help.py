@@ -10,6 +10,8 @@ import typer.core
 from kubeforge import errors
 from kubeforge.cli import equivalents
 
+DEV_CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
+"""The parser's settings for `dev`. Arguments after its options belong to the user's command."""
 SECTIONS = {
     "Create and change a cluster": {
         "init": "Write an inventory to start from.",

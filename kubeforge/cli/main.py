@@ -1,7 +1,8 @@
 """Assembles the commands into the `kubeforge` application.
 
 Each command is a function in a module of the same name. Only the requested one is imported, because importing
-all of them takes longer than most take to run. `error_reporting` handles errors.
+all of them takes longer than most take to run. Even Rich is slow to import, so this module imports whatever
+prints only when it is needed. `error_reporting` handles errors.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kubeforge.cli import dev, error_reporting, help, inventories, output
+from kubeforge.cli import help, outline
 
 COMMANDS = (
     "up",
@@ -43,7 +44,7 @@ COMMANDS = (
     "ssh",
 )
 _CONTEXTS: dict[str, dict[str, Any]] = {
-    "dev": dev.CONTEXT,
+    "dev": help.DEV_CONTEXT,
     # As with ssh, everything after the machine's name belongs to the remote command, including options.
     "ssh": {"allow_interspersed_args": False},
 }
@@ -52,11 +53,49 @@ GROUPS = ("state", "images")
 """Modules whose `app` has subcommands."""
 
 
+class _LazyCommands(help.Commands):
+    """Has stand-ins for the commands, and replaces the one that the command line names."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings | {"commands": outline.summaries()})
+        self._is_completing_value = False
+
+    def main(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().main(*args, **kwargs)
+        except outline.ValueCompletionError:
+            self._is_completing_value = True
+            return super().main(*args, **kwargs)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        name = args[0]
+        if name in self.commands:
+            application = _empty_app(help.Commands)
+            if ctx.resilient_parsing and not self._is_completing_value:
+                outline.add_stand_in(application, name, outline.read()[name])
+            else:
+                _add_command(application, name)
+            self.commands[name] = typer.main.get_group(application).commands[name]
+        return super().resolve_command(ctx, args)
+
+
 def build_app(arguments: Sequence[str] = ()) -> typer.Typer:
     """Build the application with the command that `arguments` names, or with all commands."""
+    application = _empty_app(help.Commands)
+    for name in [name for name in (*COMMANDS, *GROUPS) if name in arguments[:1]] or (*COMMANDS, *GROUPS):
+        _add_command(application, name)
+    return application
+
+
+def build_lazy_app() -> typer.Typer:
+    """Build the application so that it imports a command only if it needs it."""
+    return _empty_app(_LazyCommands)
+
+
+def _empty_app(group_class: type[help.Commands]) -> typer.Typer:
     application = typer.Typer(
         name="kubeforge",
-        cls=help.Commands,
+        cls=group_class,
         help="Provision machines and install a highly available Kubernetes cluster on them.",
         no_args_is_help=True,
         add_completion=True,
@@ -65,23 +104,26 @@ def build_app(arguments: Sequence[str] = ()) -> typer.Typer:
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     application.callback()(_root_callback)
-    to_load = [name for name in (*COMMANDS, *GROUPS) if name in arguments[:1]] or (*COMMANDS, *GROUPS)
-    for name in to_load:
-        identifier = name.replace("-", "_")
-        module = importlib.import_module(f"kubeforge.cli.{identifier}")
-        if name in GROUPS:
-            application.add_typer(module.app)
-        else:
-            command = inventories.with_inventory_options(getattr(module, identifier))
-            application.command(cls=help.Command, context_settings=_CONTEXTS.get(name))(command)
     return application
+
+
+def _add_command(application: typer.Typer, name: str) -> None:
+    from kubeforge.cli import inventories
+
+    identifier = name.replace("-", "_")
+    module = importlib.import_module(f"kubeforge.cli.{identifier}")
+    if name in GROUPS:
+        application.add_typer(module.app)
+    else:
+        command = inventories.with_inventory_options(getattr(module, identifier))
+        application.command(cls=help.Command, context_settings=_CONTEXTS.get(name))(command)
 
 
 def _show_version(value: bool) -> None:
     if value:
         from kubeforge.cli import version
 
-        output.echo(version.version_text())
+        version.version()
         raise typer.Exit
 
 
@@ -100,6 +142,8 @@ def main() -> None:
 
 def run(arguments: list[str]) -> int:
     """Run the command line and return its exit code; nothing is raised."""
+    from kubeforge.cli import error_reporting
+
     return error_reporting.run(build_app(arguments), arguments)
 
 

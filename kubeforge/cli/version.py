@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import kubeforge
-from kubeforge.cli import output
-from kubeforge.inventory import validate
+import typer
+
+import control_plane
 
 
 def version_text() -> str:
-    return f"kubeforge {kubeforge.__version__} (Kubernetes {validate.SUPPORTED_VERSION})"
+    minor_version = control_plane.KUBERNETES_VERSION.removeprefix("v").rpartition(".")[0]
+    return f"kubeforge {control_plane.__version__} (Kubernetes {minor_version})"
 
 
 def version() -> None:
     """Print the version."""
-    output.echo(version_text())
+    typer.echo(version_text())  # The text needs no escaping, and `output` is slow to import.

@@ -63,6 +63,7 @@ PARTS = {
     "pulumi.automation._stack:StackInitMode.CREATE_OR_SELECT": "",
     "pulumi.automation._stack:Stack": "name workspace mode",
     "pulumi.automation._stack:Stack._run_pulumi_cmd_sync": "self args",
+    "typer._completion_classes:_sanitize_help_text": "text",
     "asyncio:_get_running_loop": "",
     "sys:_current_frames": "",
 }
