@@ -19,8 +19,9 @@ from typing import Any, Generic, NamedTuple
 
 from control_plane.api.errors import StatusError, is_gone, is_not_found
 from control_plane.api.meta import ObjectKey, ObjectT, key_of, resource_version_of, uid_of
-from control_plane.api.resources import GroupVersionResource
+from control_plane.api.resources import PODS, GroupVersionResource
 from control_plane.client import paused_namespaces
+from control_plane.client.pod_sharing import PodSharing
 from control_plane.client.rest import Client, Unavailable
 from control_plane.lib import tasks
 from control_plane.lib.backoff import exponential_delay
@@ -168,7 +169,7 @@ class Lister(Generic[ObjectT]):
 class Informer(Generic[ObjectT]):
     """Caches one resource through list and watch, optionally filtered by namespace or selectors.
 
-    See ``Client.watch`` for ``skip_routine``.
+    See ``Client.watch`` for ``skip_routine``, and ``pod_sharing`` for ``share_pod_parts``.
     """
 
     def __init__(
@@ -182,10 +183,12 @@ class Informer(Generic[ObjectT]):
         transform: Transform = drop_managed_fields,
         clock: Clock | None = None,
         skip_routine: bool = False,
+        share_pod_parts: bool = False,
     ) -> None:
         self.resource = resource
         self._skip_routine_updates = skip_routine
         self.lister: Lister[ObjectT] = Lister()
+        self._sharing = PodSharing(self.lister.get_by_key) if share_pod_parts and resource == PODS else None
         self._client = client
         self._namespace = namespace
         self._label_selector = label_selector
@@ -386,6 +389,8 @@ class Informer(Generic[ObjectT]):
             is_older = cached_version != outdated_version and _is_newer(cached_version, version)
             if is_older or (cached_version == version and cached_obj == obj):
                 return
+        if self._sharing is not None:
+            obj = self._sharing.share(obj)
         old_obj = self.lister.put(obj)
         if old_obj is not None and uid_of(old_obj) != uid_of(obj):
             # The object was recreated, and we missed its deletion.
@@ -433,12 +438,19 @@ async def wait_for_listable(informers: Sequence[Informer[Any]], clock: Clock) ->
 class SharedInformerFactory:
     """Creates and runs shared informers. One that is requested later starts immediately.
 
-    ``on_created`` is called with each new informer.
+    ``on_created`` is called with each new informer. With ``share_pod_parts``, cached pods share their equal
+    parts, which is worth its CPU time in a service that caches all pods in full.
     """
 
     def __init__(
-        self, client: Client, clock: Clock | None = None, on_created: Callable[[Informer], None] | None = None
+        self,
+        client: Client,
+        clock: Clock | None = None,
+        on_created: Callable[[Informer], None] | None = None,
+        *,
+        share_pod_parts: bool = False,
     ) -> None:
+        self._share_pod_parts = share_pod_parts
         self._client = client
         self._on_created = on_created
         self._clock: Clock = clock or RealClock()
@@ -468,6 +480,7 @@ class SharedInformerFactory:
                 transform=transform,
                 clock=self._clock,
                 skip_routine=skip_routine,
+                share_pod_parts=self._share_pod_parts,
             )
             if self._on_created is not None:
                 self._on_created(existing_informer)

@@ -72,7 +72,9 @@ async def run_controllers(
     """
     clock = clock or RealClock()
     has_shared_informers = informers is not None
-    informers = informers or SharedInformerFactory(client, clock, metrics.informer_metrics_hook(NAME))
+    informers = informers or SharedInformerFactory(
+        client, clock, metrics.informer_metrics_hook(NAME), share_pod_parts=True
+    )
     context = ControllerContext(client, informers, clock, options)
     runners = _build_controllers(context, selection)
     async with asyncio.TaskGroup() as group:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.component.controller_manager.manager import Cluster, Manager, connect_cluster
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+from tests.support import cache_mutations
 
 
 @pytest.fixture(scope="module")
@@ -38,3 +39,10 @@ async def cluster(manager: Manager) -> AsyncIterator[Cluster]:
     async with connect_cluster(manager) as connected_cluster:
         await connected_cluster.wait_for_default_service_account()
         yield connected_cluster
+
+
+@pytest.fixture(autouse=True)
+def _forbid_changes_to_cached_pods() -> Iterator[None]:
+    """Covers the controllers that run in the test's own process."""
+    with cache_mutations.forbid():
+        yield

@@ -34,6 +34,12 @@ def test_namespace_is_blamed_only_for_most_objects_and_much_of_the_memory(sizes,
     assert find_suspect(cached(**sizes), 100 * MIB, spared=["paused"]).namespace == blamed
 
 
+def test_parts_that_pods_share_count_once():
+    spec = {"text": "x" * MIB}
+    replicas = [("pods", {"metadata": {"namespace": "replicas"}, "spec": spec}) for _ in range(90)]
+    assert find_suspect([*replicas, *cached(tenant=40)], 100 * MIB).namespace == "tenant"
+
+
 def test_largest_namespaces_are_named_if_none_is_blamed():
     assert "a 40 MiB, b 30 MiB" in find_suspect(cached(a=40, b=30), 200 * MIB).reason
 
