@@ -8,13 +8,38 @@ from __future__ import annotations
 import functools
 import gc
 import importlib
+import os
 import sys
 from typing import Any
 
+import control_plane
+
+
+def _runs_only_our_code(program: str) -> bool:
+    """Whether the process is one of our start scripts, and will load no scheduler plugin."""
+    if os.path.basename(sys.argv[0]) != program or "control_plane.compat.finder" in sys.modules:
+        return False
+    if program != "kube-scheduler":
+        return True
+    from importlib import metadata
+
+    has_flag = any(argument.lstrip("-").partition("=")[0] == "plugins" for argument in sys.argv[1:])
+    return not has_flag and not metadata.entry_points(group="kubeforge.scheduler")
+
+
+def _skip_unused_imports() -> None:
+    """Leaves out the names of earlier releases, and prometheus_client's HTTP servers and clients."""
+    sys.meta_path.remove(control_plane._released_names_finder)
+    from control_plane.lib.metrics import core_import
+
+    core_import.import_without_http()
+
 
 def _run_component(program: str, package: str) -> Any:
-    gc.disable()  # Imports create little garbage, and collecting would take a sixth of their time.
+    gc.disable()  # Collecting during the imports would take a sixth of their time.
     try:
+        if _runs_only_our_code(program):
+            _skip_unused_imports()
         module = importlib.import_module(f"control_plane.{package}.__main__")
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "control_plane":
@@ -25,10 +50,13 @@ def _run_component(program: str, package: str) -> Any:
             "KubeForge's clone"
         )
     finally:
+        gc.collect()  # The garbage would stay forever once it is frozen.
         gc.freeze()
         gc.enable()
     return module.main()
 
+
+_run = _run_component  # Its name in earlier releases. The tables of `compat` do not apply to this module.
 
 cloud_controller_manager = functools.partial(
     _run_component, "cloud-controller-manager", "cloud_controller_manager"

@@ -1,16 +1,20 @@
-"""Renders the components' Prometheus metrics in the text format, with prometheus_client."""
+"""Renders the components' Prometheus metrics in the text format.
+
+prometheus_client collects them. Its own renderer is in the module with its HTTP servers and clients, which
+services do not import (``lib/metrics/core_import.py``).
+"""
 
 from __future__ import annotations
 
 import functools
 import platform
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 
 import yaml
 from prometheus_client import Gauge
 from prometheus_client.core import REGISTRY, Metric
-from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.metrics import disable_created_metrics
 from prometheus_client.samples import Sample
 from prometheus_client.utils import floatToGoString
@@ -19,7 +23,17 @@ from control_plane import GIT_VERSION, KUBERNETES_VERSION
 from control_plane.component_base.flags import UsageError, Values, read_file
 from control_plane.lib.metrics.histogram import HistogramFamily, Series
 
-CONTENT_TYPE = CONTENT_TYPE_LATEST
+CONTENT_TYPE = "text/plain; version=1.0.0; charset=utf-8"
+#: For the types of OpenMetrics that the text format names differently, the name's suffix and the type.
+_TEXT_TYPES = {
+    "counter": ("_total", "counter"),
+    "info": ("_info", "gauge"),
+    "stateset": ("", "gauge"),
+    "gaugehistogram": ("", "histogram"),
+    "unknown": ("", "untyped"),
+}
+_INVALID_IN_METRIC_NAME = re.compile(r"^[0-9]|[^a-zA-Z0-9_:]")
+_INVALID_IN_LABEL_NAME = re.compile(r"^[0-9]|[^a-zA-Z0-9_]")
 _UNEXPECTED = "unexpected"
 #: The number of samples or histograms in a piece of the text, which takes a few milliseconds to render.
 _PIECE_SIZE = 100
@@ -64,21 +78,40 @@ def render_families(families: Iterable[Metric]) -> bytes:
 def render_pieces(families: Iterable[Metric]) -> Iterator[bytes]:
     """Renders collected metrics a little at a time, so that the caller can pause in between."""
     for family in families:
-        header = _render_samples(family, [])
-        yield header
+        yield _render_header(family)
         if isinstance(family, HistogramFamily) and family.series:
             for start in range(0, len(family.series), _PIECE_SIZE):
                 yield _render_histograms(family.name, family.series[start : start + _PIECE_SIZE])
             continue
         for start in range(0, len(family.samples), _PIECE_SIZE):
-            yield _render_samples(family, family.samples[start : start + _PIECE_SIZE])[len(header) :]
+            yield _render_samples(family, family.samples[start : start + _PIECE_SIZE])
+
+
+def _render_header(family: Metric) -> bytes:
+    suffix, text_type = _TEXT_TYPES.get(family.type, ("", family.type))
+    name = _metric_name(family.name + suffix)
+    documentation = family.documentation.replace("\\", "\\\\").replace("\n", "\\n")
+    return f"# HELP {name} {documentation}\n# TYPE {name} {text_type}\n".encode()
 
 
 def _render_samples(family: Metric, samples: list[Sample]) -> bytes:
-    """Renders some of a family's samples, after its header."""
-    part = Metric(family.name, family.documentation, family.type)
-    part.samples = list(map(_with_formatted_bound, samples)) if family.type == "histogram" else samples
-    return generate_latest(_Collected([part]))
+    """Renders some of a family's samples."""
+    lines: list[str] = []
+    for sample in map(_with_formatted_bound, samples) if family.type == "histogram" else samples:
+        pairs = [f'{_label_name(label)}="{_escape(value)}"' for label, value in sorted(sample.labels.items())]
+        selector = f"{{{','.join(pairs)}}}" if pairs else ""
+        value = floatToGoString(sample.value)  # type: ignore[no-untyped-call]
+        timestamp = "" if sample.timestamp is None else f" {int(float(sample.timestamp) * 1000)}"
+        lines.append(f"{_metric_name(sample.name)}{selector} {value}{timestamp}\n")
+    return "".join(lines).encode()
+
+
+def _metric_name(name: str) -> str:
+    return name if name.isascii() and name.isidentifier() else _INVALID_IN_METRIC_NAME.sub("_", name)
+
+
+def _label_name(name: str) -> str:
+    return name if name.isascii() and name.isidentifier() else _INVALID_IN_LABEL_NAME.sub("_", name)
 
 
 def _with_formatted_bound(sample: Sample) -> Sample:
@@ -113,14 +146,6 @@ def _render_histograms(name: str, histograms: Sequence[Series]) -> bytes:
 
 def _escape(value: str) -> str:
     return value.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
-
-
-class _Collected:
-    def __init__(self, families: Iterable[Metric]) -> None:
-        self._families = families
-
-    def collect(self) -> Iterable[Metric]:
-        return self._families
 
 
 class FilteredRegistry:

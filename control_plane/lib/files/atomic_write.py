@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import tempfile
 from collections.abc import Iterator
 from typing import BinaryIO
 
@@ -37,10 +36,9 @@ def open_for_writing(
     path: StrPath, *, mode: int = 0o600, owner: tuple[int, int] | None = None
 ) -> Iterator[BinaryIO]:
     """Like ``write``, for streamed contents. If the block raises, ``path`` is left unchanged."""
-    directory, name = os.path.split(os.fspath(path))
-    prefix = f".{name[:_NAME_PREFIX_LENGTH]}."
+    temp_path = _temporary_path(path)
     try:
-        descriptor, temp_path = tempfile.mkstemp(_SUFFIX, prefix, directory or ".")
+        descriptor = os.open(temp_path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise OSError(error.errno, error.strerror, os.fspath(path)) from error
     try:
@@ -56,7 +54,13 @@ def open_for_writing(
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temp_path)
         raise
-    sync(directory or ".")
+    sync(os.path.dirname(path) or ".")
+
+
+def _temporary_path(path: StrPath) -> str:
+    """Returns an unpredictable path next to ``path``. Importing ``tempfile`` costs a service 0.4 MiB."""
+    directory, name = os.path.split(os.fspath(path))
+    return os.path.join(directory, f".{name[:_NAME_PREFIX_LENGTH]}.{os.urandom(8).hex()}{_SUFFIX}")
 
 
 def replace(source: StrPath, path: StrPath) -> None:
@@ -68,15 +72,14 @@ def replace(source: StrPath, path: StrPath) -> None:
 
 def symlink(target: StrPath, path: StrPath) -> None:
     """Durably points the symlink ``path`` at ``target``, which the caller has already synced."""
-    directory, name = os.path.split(os.fspath(path))
-    temp_path = os.path.join(directory, f".{name[:_NAME_PREFIX_LENGTH]}.{os.urandom(4).hex()}{_SUFFIX}")
+    temp_path = _temporary_path(path)
     os.symlink(target, temp_path)
     try:
         os.replace(temp_path, path)
     except BaseException:
         os.unlink(temp_path)
         raise
-    sync(directory or ".")
+    sync(os.path.dirname(path) or ".")
 
 
 def sync(path: StrPath) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import email.utils
 import time
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -53,5 +52,7 @@ def http_date() -> str:
     global _date
     now = int(time.time())
     if _date[0] != now:
-        _date = (now, f"Date: {email.utils.formatdate(now, usegmt=True)}\r\n")
+        # Unlike strftime, asctime ignores the locale. The package `email` would cost each service 0.4 MiB.
+        weekday, month, day, clock, year = time.asctime(time.gmtime(now)).split()
+        _date = (now, f"Date: {weekday}, {day:0>2} {month} {year} {clock} GMT\r\n")
     return _date[1]

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import html
-import mimetypes
 import os
 import re
 import subprocess
@@ -180,6 +178,9 @@ class SystemLogs:
         return real_path if is_inside and os.path.exists(real_path) else ""
 
     def _serve_file(self, path: str) -> http.Response:
+        import html  # These take 0.4 MiB, and few kubelets ever serve a file.
+        import mimetypes
+
         real_path = self._resolve_inside_root(path)
         if not real_path:
             return http.text_response("404 page not found\n", 404)

@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import prometheus_client as library
+from hypothesis import given
+from hypothesis import strategies as st
 
 from control_plane.component_base import metrics
 from control_plane.lib.metrics.histogram import LabeledHistograms
@@ -17,6 +20,24 @@ def test_collected_families_are_rendered_without_created_series() -> None:
     counter.inc()
     text = metrics.render_families(counter.collect())
     assert text == b"# HELP calls_total Calls.\n# TYPE calls_total counter\ncalls_total 1.0\n"
+
+
+_NAMES = st.text("aZ_:0.é", min_size=1, max_size=4)
+_TEXTS = st.text('a"\\\n é', max_size=4)
+_TYPES = ("counter", "gauge", "summary", "histogram", "gaugehistogram", "unknown", "info", "stateset")
+_SAMPLES = st.tuples(
+    st.dictionaries(_NAMES, _TEXTS), st.floats() | st.integers(0, 2**63), st.none() | st.floats(0, 2e9)
+)
+
+
+@given(_NAMES, _TEXTS, st.sampled_from(_TYPES), st.lists(_SAMPLES, max_size=3))
+def test_text_is_what_the_library_would_render(name, documentation, metric_type, samples) -> None:
+    family = library.Metric(name, documentation, metric_type)
+    for labels, value, timestamp in samples:
+        family.add_sample(name, labels, value, timestamp)
+    expected = library.generate_latest(SimpleNamespace(collect=lambda: [family]))
+    assert metrics.render_families([family]) == expected
+    assert metrics.CONTENT_TYPE == library.CONTENT_TYPE_LATEST
 
 
 def test_our_histogram_is_rendered_like_the_librarys_with_upstreams_bounds() -> None:

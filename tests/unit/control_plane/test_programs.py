@@ -1,0 +1,98 @@
+"""Installed services skip the names of earlier releases, while plugins and users' programs keep them."""
+
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+import control_plane
+from control_plane.compat import interfaces, moved, renamed
+from control_plane.scheduler import custom_plugins
+
+_SCRIPTS = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]["scripts"]
+_WORKER_SERVICES = ("kubelet", "kube-proxy", "kube-network", "node-storage", "cluster-dns")
+_UNUSED = {"control_plane.compat", "prometheus_client.exposition", "wsgiref"}
+_UNUSED_ON_WORKERS = {"cryptography", "html", "http.client", "numpy", "urllib.request"}
+_USE_OLD_NAMES = """
+from control_plane.api.spelling import closest_match
+from control_plane.api.address_ranges import to_text
+from control_plane.api.memo import Memo
+from prometheus_client import start_http_server
+Memo(most=1)
+print("old names work")
+"""
+_PLUGIN = f"""{_USE_OLD_NAMES}
+class Plugin:
+    def __init__(self, args): ...
+"""
+_LOAD_PLUGIN = """
+from control_plane.scheduler import custom_plugins
+custom_plugins.add_import_path({path!r})
+custom_plugins.load(custom_plugins.CustomPlugin("Old", frozenset()))
+"""
+
+
+def run_script(path, program, *arguments, before="", after="print(*sys.modules)"):
+    """Runs a start script like the installer's with `--version`, and then more code in the same process."""
+    function = _SCRIPTS[program].partition(":")[2]
+    path.write_text(
+        f"import contextlib, sys\n{before}\nfrom control_plane.programs import {function}\n"
+        f"with contextlib.suppress(SystemExit):\n    {function}()\n{after}"
+    )
+    command = [sys.executable, "-I", path, *arguments, "--version"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert (result.returncode, result.stderr) == (0, "")
+    return result.stdout
+
+
+@pytest.mark.parametrize("program", [*_WORKER_SERVICES, "kube-apiserver", "kube-scheduler"])
+def test_installed_service_does_not_import_what_it_never_uses(program, tmp_path):
+    modules = set(run_script(tmp_path / program, program).split())
+    assert "control_plane.component_base.flags" in modules
+    assert not modules & (_UNUSED | _UNUSED_ON_WORKERS if program in _WORKER_SERVICES else _UNUSED)
+
+
+def test_installed_service_exports_process_metrics_and_can_still_load_all_of_prometheus_client(tmp_path):
+    code = """
+from control_plane.component_base import metrics
+sys.stdout.write(metrics.render().decode())
+assert "prometheus_client.exposition" not in sys.modules
+from prometheus_client import generate_latest
+assert b"kubernetes_build_info" in generate_latest()
+"""
+    text = run_script(tmp_path / "kube-proxy", "kube-proxy", after=code)
+    assert "process_resident_memory_bytes " in text and "python_info{" in text and "python_gc_" in text
+
+
+@pytest.mark.parametrize("source", ["--plugins={}", "--plugins {}", "installed"])
+def test_plugin_in_an_installed_scheduler_can_use_released_names(source, tmp_path):
+    plugins = tmp_path / "plugins"
+    (plugins / "old-1.dist-info").mkdir(parents=True)
+    (plugins / "old-1.dist-info/METADATA").write_text("Name: old\nVersion: 1\n")
+    (plugins / "old-1.dist-info/entry_points.txt").write_text(f"[{custom_plugins.GROUP}]\nOld = old:Plugin\n")
+    (plugins / "old.py").write_text(_PLUGIN)
+    is_installed = source == "installed"
+    output = run_script(
+        tmp_path / "kube-scheduler",
+        "kube-scheduler",
+        *([] if is_installed else source.format(plugins).split()),
+        before=f"sys.path.append({str(plugins)!r})" if is_installed else "",
+        after=_LOAD_PLUGIN.format(path=str(plugins)),
+    )
+    assert "old names work" in output
+
+
+@pytest.mark.parametrize(
+    ("name", "before"), [("custom.py", ""), ("kube-proxy", "import control_plane.api.meta")]
+)
+def test_custom_program_that_starts_a_service_keeps_released_names(name, before, tmp_path):
+    assert "old names work" in run_script(tmp_path / name, "kube-proxy", before=before, after=_USE_OLD_NAMES)
+
+
+def test_modules_that_load_before_the_hook_need_nothing_from_it():
+    tables = (moved.MODULES, moved.NAMES, interfaces.ADAPTERS, renamed.PARAMETERS, renamed.NAMES)
+    listed = [name for name in control_plane._UNHOOKED_MODULES for table in tables if name in table]
+    assert listed == ["control_plane.programs"]
+    assert renamed.names("control_plane.programs") == {"_run": "_run_component"}  # It has this alias itself.
