@@ -11,7 +11,7 @@ from control_plane.api.resources import PODS
 from control_plane.client import pod_sharing
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base.memory_blame import decoded_size
-from tests.support import cache_mutations
+from tests.support import cache_mutations, dataset
 from tests.support.dataset import Dataset
 from tests.unit.control_plane.client.fake_server import FakeServer
 
@@ -21,6 +21,16 @@ _VALUES = st.recursive(
     lambda values: st.lists(values, max_size=3) | st.dictionaries(_KEYS, values),
     max_leaves=8,
 )
+
+
+def interleaved_replicas(owners, replicas):
+    """Returns the first pod of each owner, then the second, and so on. Each has a status of its own."""
+    pods = list(Dataset(scale=owners * replicas / dataset.PODS).pods())
+    for index, pod in enumerate(pods):
+        first = copy.deepcopy(pods[index % owners])
+        pod["metadata"] = first["metadata"] | {"name": f"pod-{index}", "uid": f"uid-{index}"}
+        pod["spec"] = first["spec"] | {"nodeName": f"node-{index}"}
+    return pods
 
 
 def informer_with(pods, *, share=True):
@@ -48,7 +58,7 @@ def test_reusing_parts_keeps_the_value_and_changes_no_argument(value, similar):
 
 
 def test_interleaved_replicas_take_half_the_memory_also_after_an_update():
-    pods = sorted(Dataset(scale=0.01).pods(replicas=10), key=lambda pod: pod["metadata"]["name"][-2:])
+    pods = interleaved_replicas(owners=10, replicas=10)
     plain, shared = informer_with(pods, share=False), informer_with(pods)
     assert cached_bytes(shared) < 0.5 * cached_bytes(plain)
     for pod in pods:
@@ -63,7 +73,7 @@ def test_interleaved_replicas_take_half_the_memory_also_after_an_update():
 def test_table_of_owners_is_bounded_and_survives_deleted_pods(monkeypatch):
     monkeypatch.setattr(pod_sharing, "_MAX_OWNERS", 5)
     informer = informer_with([])
-    for pod in Dataset(scale=0.004).pods(replicas=2):
+    for pod in interleaved_replicas(owners=20, replicas=2):
         receive(informer, pod)
         receive(informer, pod, "DELETED")
         assert 0 < len(informer._sharing._last_pods) <= 5
