@@ -67,16 +67,26 @@ class _LazyCommands(help.Commands):
             self._is_completing_value = True
             return super().main(*args, **kwargs)
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        if self._is_completing_name(ctx):
+            outline.skip_conversion(self, ctx)
+        return super().parse_args(ctx, args)
+
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name = args[0]
         if name in self.commands:
             application = _empty_app(help.Commands)
-            if ctx.resilient_parsing and not self._is_completing_value:
+            if self._is_completing_name(ctx):
                 outline.add_stand_in(application, name, outline.read()[name])
             else:
                 _add_command(application, name)
             self.commands[name] = typer.main.get_group(application).commands[name]
+            if self._is_completing_name(ctx):
+                outline.skip_conversion(self.commands[name], ctx)
         return super().resolve_command(ctx, args)
+
+    def _is_completing_name(self, ctx: Any) -> bool:
+        return ctx.resilient_parsing and not self._is_completing_value
 
 
 def build_app(arguments: Sequence[str] = ()) -> typer.Typer:

@@ -74,6 +74,14 @@ def add_stand_in(app: typer.Typer, name: str, outline: dict[str, Any]) -> None:
     app.add_typer(group, name=name, **settings)
 
 
+def skip_conversion(command: Any, context: Any) -> None:
+    """Leave the parameters' values as they are, because Typer imports Pydantic to convert them."""
+    for param in command.get_params(context):
+        param.process_value = lambda _, value: value
+    for child in getattr(command, "commands", {}).values():
+        skip_conversion(child, context)
+
+
 def _function(outline: dict[str, Any]) -> Callable[..., None]:
     """Return a function from whose signature Typer derives the outline's parameters."""
     annotations = [

@@ -64,6 +64,7 @@ PARTS = {
     "pulumi.automation._stack:Stack": "name workspace mode",
     "pulumi.automation._stack:Stack._run_pulumi_cmd_sync": "self args",
     "typer._completion_classes:_sanitize_help_text": "text",
+    "typer.core:TyperOption.process_value": "self ctx value",
     "asyncio:_get_running_loop": "",
     "sys:_current_frames": "",
 }

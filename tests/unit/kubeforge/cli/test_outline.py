@@ -23,7 +23,17 @@ finally:
 _ALLOWED = {"cli", "errors", "paths"} | {
     f"cli.{name}" for name in ("entry", "equivalents", "help", "main", "outline", "version")
 }
-_SLOW_LIBRARIES = {"ansible", "asyncio", "cryptography", "jinja2", "msgspec", "pygments", "rich", "yaml"}
+_SLOW_LIBRARIES = {
+    "ansible",
+    "asyncio",
+    "cryptography",
+    "jinja2",
+    "msgspec",
+    "pydantic",
+    "pygments",
+    "rich",
+    "yaml",
+}
 
 
 def completion(line, shell="zsh"):
