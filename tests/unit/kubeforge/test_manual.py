@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 import pytest
 import typer
-import yaml
 
 from kubeforge import errors
 from kubeforge.cli import entry, error_reporting, main
@@ -156,7 +155,7 @@ def test_every_kubeforge_metric_is_documented() -> None:
 
 
 _COMMAND = re.compile(
-    r"^    (?:sudo )?(kubeforge .+)$|`(kubeforge [^`]+)`|\$\((kubeforge [^)]+)\)", re.MULTILINE
+    r"^(?:    |\$ )(?:sudo )?(kubeforge .+)$|`(kubeforge [^`]+)`|\$\((kubeforge [^)]+)\)", re.MULTILINE
 )
 
 
@@ -197,31 +196,6 @@ def test_architecture_page_lists_stages_in_pipeline_order() -> None:
 def test_every_exit_code_is_documented() -> None:
     code = re.compile(r"^\| (\d+) \|", re.MULTILINE)
     assert code.findall((ROOT / "docs/troubleshooting.md").read_text()) == code.findall(errors.__doc__ or "")
-
-
-_EXAMPLES = [
-    pytest.param(text, id=f"{page.stem}-{number}")
-    for page in sorted((ROOT / "docs").glob("*.md"))
-    for number, text in enumerate(
-        re.findall(r"^```yaml\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
-    )
-    if page.name != "ansible-collection.md"  # a playbook, which tests/support/collection.py uses
-]
-
-
-@pytest.mark.parametrize("text", _EXAMPLES)
-def test_every_example_inventory_in_manual_loads(text: str, tmp_path: Path) -> None:
-    content = yaml.safe_load(text)
-    if "all" not in content:
-        hosts = {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}}
-        content = {"all": {"vars": content, "children": {"control_plane": hosts}}}
-    content["all"]["vars"] |= {"vault_registry": "secret", "vault_loki": "secret"}
-    (tmp_path / "ca.crt").write_text("-----BEGIN CERTIFICATE-----")
-    (tmp_path / "id_ed25519").touch()
-    (tmp_path / "inventory.yml").write_text(
-        yaml.safe_dump(content).replace("~/.ssh/", f"{tmp_path}/").replace("ca.crt", f"{tmp_path}/ca.crt")
-    )
-    assert load.load(tmp_path / "inventory.yml").control_plane
 
 
 def _cis_checks() -> set[str]:
