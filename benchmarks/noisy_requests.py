@@ -140,42 +140,33 @@ def large_body_requests() -> Iterator[Request]:
 
 
 def threshold_requests() -> Iterator[Request]:
-    """The most expensive bodies that stay on the event loop: in one piece (light), and in steps (paced)."""
-    pods, maps = f"{CORE}/pods?dryRun=All", f"{CORE}/configmaps?dryRun=All"
-    for size, objects, items, length in (("light", 195, 990, 32_000), ("paced", 495, 3990, 130_000)):
-        names = [f"k{index}" for index in range(items)]
-        containers = [{"name": name, "image": "i"} for name in names[:objects]]
-        terms = [{"key": name, "operator": "In", "values": ["a b"] * 4} for name in names[: items // 8]]
-        affinity = {
-            "requiredDuringSchedulingIgnoredDuringExecution": {
-                "nodeSelectorTerms": [{"matchExpressions": terms}]
-            }
-        }
-        limits = {f"example.com/{name}": f"{index}k" for index, name in enumerate(names)}
-        for name, path, fields in (
-            ("empty containers", pods, {"spec": {"containers": [{}] * objects}}),
-            ("containers", pods, {"spec": {"containers": containers}}),
-            ("resources", pods, {"spec": pod_spec(resources={"limits": limits})}),
-            ("affinity", pods, {"spec": {**pod_spec(), "affinity": {"nodeAffinity": affinity}}}),
-            ("quantity", pods, {"spec": pod_spec(resources={"limits": {"cpu": "1" * length + "x"}})}),
-            ("unknown fields", maps, dict.fromkeys(names, 0)),
-            ("labels", maps, {"metadata": {"name": "a", "labels": dict.fromkeys(names, "!")}}),
-        ):
-            yield Request(
-                f"{size} {name}", "POST", path, encode_json({"metadata": {"name": "a"}, **fields}), JSON
-            )
-        for name, spec in (
-            ("set", {"set": [*range(items)]}),
-            ("duration", {"duration": "1s" * (length // 2)}),
-        ):
-            yield Request(f"{size} {name}", "POST", f"{THINGS}?dryRun=All", custom_resource_body(spec), JSON)
-        rule = dict.fromkeys(("apiGroups", "resources", "verbs", "resourceNames"), names[: items // 4])
-        yield Request(
-            f"{size} Role", "POST", ROLES, encode_json({"metadata": {"name": "r"}, "rules": [rule]}), JSON
+    """Expensive bodies that stay on the event loop: in one piece (light), and in steps (paced)."""
+
+    def build_request(name: str, path: str, **fields: Any) -> Request:
+        body = encode_json({"metadata": {"name": "a"}, **fields})
+        return Request(name, "POST", f"{path}?dryRun=All", body, JSON)
+
+    def invalid_labels(prefix: str, count: int) -> Object:
+        return {"name": "a", "labels": {f"{prefix}{index}": f"!{prefix}{index}" for index in range(count)}}
+
+    pods, maps = f"{CORE}/pods", f"{CORE}/configmaps"
+    limits = {f"example.com/k{index}": f"{index}k" for index in range(990)}
+    yield build_request("light resources", pods, spec=pod_spec(resources={"limits": limits}))
+    yield build_request("light containers", pods, spec={"containers": [{}] * 195})
+    yield build_request("light labels", maps, metadata=invalid_labels("a", 990))
+    yield build_request("paced labels", maps, metadata=invalid_labels("b", 1490))
+    yield build_request("paced keys", maps, data={f"k{index}": "v" for index in range(1490)})
+    slices = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
+    endpoints = [{"addresses": [f"fd00::{row}:{column}" for column in range(1, 100)]} for row in range(1, 16)]
+    yield build_request("paced addresses", slices, addressType="IPv6", endpoints=endpoints)
+    for name, fields in (
+        ("labels", {"metadata": invalid_labels("c", 3990)}),
+        ("set", {"spec": {"set": [*range(3990)]}}),
+        ("duration", {"spec": {"duration": "1s" * 65_000}}),
+    ):
+        yield build_request(
+            f"paced custom {name}", THINGS, apiVersion="example.com/v1", kind="Thing", **fields
         )
-        body = encode_json(build_deployment({"containers": containers}) | {"metadata": {"name": "applied"}})
-        path = f"{DEPLOYMENTS}/applied?dryRun=All&fieldManager=m"
-        yield Request(f"{size} apply", "PATCH", path, body, {"Content-Type": "application/apply-patch+yaml"})
 
 
 def patch_requests() -> Iterator[Request]:

@@ -33,8 +33,11 @@ class _Size(NamedTuple):
 
 #: An object of this size takes at most a few dozen milliseconds to process on the event loop.
 _LIGHT: Final = _Size(32 * 1024, 1000, 200)
-#: With an object of this size, that is true of each step. The request pauses between them.
-_MEDIUM: Final = _Size(128 * 1024, 4000, 500)
+#: For a custom resource of this size, that is true of each step. The request pauses between them.
+_MEDIUM_CUSTOM: Final = _Size(128 * 1024, 4000, 500)
+#: The same for the built-in resources that are often large and cost little for each item, unlike a pod.
+_MEDIUM_BUILT_IN: Final = _Size(128 * 1024, 1500, 200)
+_CHEAP_RESOURCES: Final = frozenset(("endpointslices", "endpoints", "configmaps", "secrets"))
 #: Objects of these groups can hold CEL expressions, which take 10 µs for each byte to compile.
 _CEL_GROUPS: Final = frozenset(("resource.k8s.io", "admissionregistration.k8s.io", "apiextensions.k8s.io"))
 _LIGHT_CEL_BYTES: Final = 2048
@@ -64,25 +67,26 @@ async def read(request: http.Request, context: RequestContext, target: Target) -
         is_slow = len(data) > LIGHT_YAML_BYTES
     else:
         is_slow, size = False, _Size(*map(max, size, _measure(data)))
-    if context.info.group in _CEL_GROUPS:
-        is_slow = is_slow or len(data) > _LIGHT_CEL_BYTES or size.exceeds(_LIGHT)
-    if is_slow:
+    if is_slow or (len(data) > _LIGHT_CEL_BYTES and context.info.group in _CEL_GROUPS):
         await offloading.admit_large_body(context.user.name, max(len(data), len(stored_data)))
     elif size.exceeds(_LIGHT):
-        await _admit(context, size)
+        await _admit(context, size, is_custom=target.custom)
     return data
 
 
 def _measure(text: bytes) -> _Size:
     """Items are not counted where the length alone decides."""
-    if not 3 * _LIGHT.listed_objects < len(text) <= _MEDIUM.length:
+    if not 3 * _LIGHT.listed_objects < len(text) <= _MEDIUM_CUSTOM.length:
         return _Size(len(text))
     structure = text.translate(None, _NON_STRUCTURAL_BYTES)
     return _Size(len(text), structure.count(b","), structure.count(b"{") - structure.count(b":{"))
 
 
-async def _admit(context: RequestContext, size: _Size) -> None:
-    admit = offloading.admit_large_body if size.exceeds(_MEDIUM) else offloading.admit_medium_body
+async def _admit(context: RequestContext, size: _Size, *, is_custom: bool) -> None:
+    """Makes a request that is not light either paced or heavy."""
+    built_in_limit = _MEDIUM_BUILT_IN if context.info.resource in _CHEAP_RESOURCES else _LIGHT
+    is_large = size.exceeds(_MEDIUM_CUSTOM if is_custom else built_in_limit)
+    admit = offloading.admit_large_body if is_large else offloading.admit_medium_body
     await admit(context.user.name, size.length)
 
 
@@ -93,7 +97,7 @@ async def mark_heavy_if_expanded(context: RequestContext, data: bytes, decoded: 
         return
     size = _measure(codec.encode(decoded))
     if size.exceeds(_LIGHT):
-        await _admit(context, size)
+        await _admit(context, size, is_custom=False)
 
 
 async def mark_heavy_if_yaml_aliases(context: RequestContext, data: bytes) -> None:

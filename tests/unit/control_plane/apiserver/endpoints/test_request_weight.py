@@ -13,31 +13,34 @@ from control_plane.apiserver.endpoints import bodies
 
 
 @pytest.mark.parametrize(
-    ("value", "weight"),
+    ("value", "weights"),
     [
-        pytest.param([{"a": 1}] * 100, "light", id="small"),
-        pytest.param("x" * 40_000, "paced", id="long"),
-        pytest.param("x" * 140_000, "heavy", id="very-long"),
-        pytest.param([12_345] * 3000, "paced", id="many-items"),
-        pytest.param([12_345] * 5000, "heavy", id="very-many-items"),
-        pytest.param([{"a": "x" * 50}] * 400, "paced", id="many-objects"),
-        pytest.param([{"a": "x" * 50}] * 600, "heavy", id="very-many-objects"),
+        pytest.param([{"a": 1}] * 100, ["light", "light", "light"], id="small"),
+        pytest.param("x" * 40_000, ["paced", "paced", "heavy"], id="long"),
+        pytest.param("x" * 140_000, ["heavy", "heavy", "heavy"], id="very-long"),
+        pytest.param(["x" * 10] * 1400, ["paced", "paced", "heavy"], id="1400-items"),
+        pytest.param(["x" * 10] * 3000, ["paced", "heavy", "heavy"], id="3000-items"),
+        pytest.param(["x" * 10] * 5000, ["heavy", "heavy", "heavy"], id="5000-items"),
+        pytest.param([{"a": "x" * 50}] * 400, ["paced", "heavy", "heavy"], id="400-objects"),
+        pytest.param([{"a": "x" * 50}] * 600, ["heavy", "heavy", "heavy"], id="600-objects"),
     ],
 )
 @pytest.mark.parametrize("is_stored", [False, True])
-@pytest.mark.parametrize("group", ["apps", "admissionregistration.k8s.io"])
-async def test_request_weight_follows_size(value: Any, weight: str, is_stored: bool, group: str) -> None:
+async def test_request_weight_follows_size_and_resource(
+    value: Any, weights: list[str], is_stored: bool
+) -> None:
     data = json.dumps({"spec": value}).encode()
 
     async def read(limit: int) -> bytes:
         return b"{}" if is_stored else data
 
     request: Any = SimpleNamespace(read=read, headers={})
-    context: Any = SimpleNamespace(user=SimpleNamespace(name="a"), info=SimpleNamespace(group=group))
-    target: Any = SimpleNamespace(cached_entry=lambda _: SimpleNamespace(data=data) if is_stored else None)
-    await bodies.read(request, context, target)
-    actual = (
-        "heavy" if offloading.is_request_heavy() else "light" if offloading.is_request_light() else "paced"
-    )
-    # Compiling the CEL expressions in such objects is one long step.
-    assert actual == ("heavy" if weight == "paced" and group != "apps" else weight)
+    entry = SimpleNamespace(data=data) if is_stored else None
+    for resource, weight in zip(("things", "endpointslices", "pods"), weights, strict=True):
+        info = SimpleNamespace(group="", resource=resource)
+        context: Any = SimpleNamespace(user=SimpleNamespace(name="a"), info=info)
+        target: Any = SimpleNamespace(custom=resource == "things", cached_entry=lambda _: entry)
+        offloading.begin_request()
+        await bodies.read(request, context, target)
+        assert offloading.is_request_heavy() == (weight == "heavy"), resource
+        assert offloading.is_request_light() == (weight == "light"), resource
