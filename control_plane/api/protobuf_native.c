@@ -1,7 +1,7 @@
 /* Converts the JSON of a stored object to protobuf in one pass, with a table from protobuf_native.py.
  *
  * protobuf_encoder.py is the reference. For the JSON that the API server writes, the result has the same
- * bytes. Whatever is unusual, such as whitespace or a time with an offset, is declined and left to Python.
+ * bytes. Whatever is unusual, such as an escaped key or a time with an offset, is left to Python.
  *
  * Objects have been validated before they are stored, but memory safety does not depend on that: every read
  * and write is checked against the end of its buffer, recursion is bounded, and nothing is allocated. Only
@@ -122,16 +122,30 @@ static bool accept_text(struct state *s, const char *text, size_t size) {
     return true;
 }
 
+typedef uint8_t vector __attribute__((vector_size(16)));
+
+static vector load(const uint8_t *at) {
+    vector text;
+    memcpy(&text, at, sizeof text);
+    return text;
+}
+
+/* Turns the result of a comparison of vectors into one bit for each byte. */
+static uint64_t to_bits(vector matches) {
+#ifdef __SSE2__
+    return (unsigned)__builtin_ia32_pmovmskb128((char __attribute__((vector_size(16))))matches);
+#else
+    uint64_t halves[2], weights = 0x8040201008040201, sum = 0x0101010101010101;
+    memcpy(halves, &matches, sizeof halves);
+    return (halves[0] & weights) * sum >> 56 | (halves[1] & weights) * sum >> 56 << 8;
+#endif
+}
+
 /* Returns the next quote or backslash, or `end`. */
 static const uint8_t *find_string_special(const uint8_t *at, const uint8_t *end) {
-    const uint64_t ones = 0x0101010101010101;
-    for (; end - at >= 8; at += 8) {
-        uint64_t word;
-        memcpy(&word, at, 8);
-        uint64_t quotes = word ^ ones * '"', backslashes = word ^ ones * '\\';
-        /* The lowest bit that is set marks the first zero byte in either. */
-        uint64_t found = (((quotes - ones) & ~quotes) | ((backslashes - ones) & ~backslashes)) & ones * 0x80;
-        if (found) return at + __builtin_ctzll(found) / 8;
+    for (; end - at >= 16; at += 16) {
+        uint64_t found = to_bits((vector)((load(at) == '"') | (load(at) == '\\')));
+        if (found) return at + __builtin_ctzll(found);
     }
     while (at < end && *at != '"' && *at != '\\') at++;
     return at;
@@ -159,23 +173,67 @@ static bool read_number(struct state *s, size_t count, uint64_t min, uint64_t ma
     return read_digits(s, value) == count && *value >= min && *value <= max;
 }
 
+enum { BLOCK = 64 };
+
+struct nesting {
+    size_t depth;
+    bool is_in_string, is_escaped;
+};
+
+/* Returns a bit for each byte of a block that equals `character`, apart from the bits in `ignored`. */
+static inline uint64_t find_in_block(const uint8_t *block, uint8_t character, uint8_t ignored) {
+    uint64_t bits = 0;
+    for (int offset = 0; offset < BLOCK; offset += 16)
+        bits |= to_bits((vector)((load(block + offset) | ignored) == character)) << offset;
+    return bits;
+}
+
+/* Does for a block what skip_value does for a byte, because managed fields are almost half of a pod.
+ * Returns the number of bytes skipped: fewer if the value ends, and none if a backslash is escaped. */
+static size_t skip_block(const uint8_t *block, struct nesting *nesting) {
+    uint64_t backslashes = find_in_block(block, '\\', 0), escaped = backslashes << 1 | nesting->is_escaped;
+    if (backslashes & escaped) return 0;
+    /* Each quote flips its own bit and all later ones. */
+    uint64_t in_string = (find_in_block(block, '"', 0) & ~escaped) ^ nesting->is_in_string;
+    for (int shift = 1; shift < BLOCK; shift *= 2) in_string ^= in_string << shift;
+    /* Square brackets differ from curly ones in one bit. Most pairs are empty, and do not matter. */
+    uint64_t opening = find_in_block(block, '{', 0x20) & ~in_string;
+    uint64_t closing = find_in_block(block, '}', 0x20) & ~in_string, empty = opening & closing >> 1;
+    for (uint64_t rest = (opening | closing) & ~(empty | empty << 1); rest; rest &= rest - 1) {
+        unsigned index = (unsigned)__builtin_ctzll(rest);
+        nesting->depth += 2 * (opening >> index & 1) - 1;
+        if (nesting->depth == 0) {
+            *nesting = (struct nesting){0};
+            return index + 1;
+        }
+    }
+    nesting->is_in_string = in_string >> (BLOCK - 1);
+    nesting->is_escaped = backslashes >> (BLOCK - 1);
+    return BLOCK;
+}
+
 /* Moves to the comma or bracket that follows a value. */
 static bool skip_value(struct state *s) {
-    size_t depth = 0;
-    for (const uint8_t *at = s->in, *end = s->in_end; at < end; at++) {
-        if (*at == '"') {
-            for (at++; (at = find_string_special(at, end)) < end && *at == '\\'; at += 2) TRY(end - at >= 2);
-            TRY(at < end);
-        } else if (*at == '{' || *at == '[') {
-            depth++;
-        } else if (*at == '}' || *at == ']' || *at == ',') {
-            if (depth == 0) {
-                s->in = at;
+    struct nesting nesting = {0};
+    for (const uint8_t *at = s->in, *end = s->in_end; at < end;) {
+        uint8_t character = *at++;
+        if (nesting.is_escaped || character == '\\') {
+            nesting.is_escaped = !nesting.is_escaped;
+        } else if (nesting.is_in_string || character == '"') {
+            nesting.is_in_string ^= character == '"';
+            if (nesting.is_in_string) at = find_string_special(at, end);
+        } else if (character == '{' || character == '[') {
+            size_t size;
+            nesting.depth++;
+            while (nesting.depth && end - at >= BLOCK && (size = skip_block(at, &nesting))) at += size;
+        } else if (character == '}' || character == ']' || character == ',') {
+            if (nesting.depth == 0) {
+                s->in = at - 1;
                 return true;
             }
-            depth -= *at != ',';
+            nesting.depth -= character != ',';
         } else {
-            TRY(*at > ' ');
+            TRY(character > ' ');
         }
     }
     return false;
@@ -347,8 +405,10 @@ static bool encode_value(struct state *s, const struct row *row);
 
 static const struct row *find_row(const struct state *s, const struct row *row, const uint8_t *name,
                                   size_t size) {
-    for (; row->form != END && row->form != INLINED; row++)
-        if (row->name_size == size && !memcmp(s->names + row->name_offset, name, size)) return row;
+    for (; row->form != END && row->form != INLINED; row++) {
+        const uint8_t *row_name = s->names + row->name_offset;
+        if (row->name_size == size && *row_name == *name && !memcmp(row_name, name, size)) return row;
+    }
     return NULL;
 }
 
@@ -451,10 +511,12 @@ static bool encode_value(struct state *s, const struct row *row) {
     return true;
 }
 
-/* Writes the message that starts at rows[0] to `output`. Returns its size, DECLINED or OUTPUT_FULL. */
-ptrdiff_t transcode(const struct row *rows, const uint8_t *names, const uint8_t *text, size_t text_size,
-                    uint8_t *output, size_t capacity) {
+/* Writes the message that starts at rows[0] to `output`. Returns its size, DECLINED or OUTPUT_FULL.
+ * The sizes are ints, which ctypes passes without a conversion. */
+int transcode(const struct row *rows, const uint8_t *names, const uint8_t *text, int text_size,
+              uint8_t *output, int capacity) {
+    if (text_size < 0 || capacity < 0) return DECLINED;
     struct state s = {rows, names, text, text + text_size, output, output + capacity, 0, false};
-    if (put_fields(&s, rows)) return s.out - output;
+    if (put_fields(&s, rows)) return (int)(s.out - output);
     return s.is_output_full ? OUTPUT_FULL : DECLINED;
 }

@@ -33,14 +33,6 @@ _SHARED_FORMS: Final = {"int32": "integer", "int64": "integer", "micro_time": "t
 _OUTPUT_FULL: Final = -2
 #: Each thread's output buffer. Larger objects get their own, and other threads run while they are converted.
 _BUFFER_BYTES: Final = 128 << 10
-#: The result and the parameters of the C function.
-_SIGNATURE: Final = (
-    ctypes.c_ssize_t,
-    *[ctypes.c_char_p] * 3,
-    ctypes.c_size_t,
-    ctypes.c_void_p,
-    ctypes.c_size_t,
-)
 
 log = logging.getLogger(__name__)
 
@@ -121,32 +113,30 @@ def compile_table(layout: protobuf_table.Layout) -> Table:
 
 class _ThreadBuffer(threading.local):
     def __init__(self) -> None:
-        self.array = ctypes.create_string_buffer(_BUFFER_BYTES)
-        self.address_and_view = ctypes.addressof(self.array), memoryview(self.array)
+        array = ctypes.create_string_buffer(_BUFFER_BYTES)
+        self.pointer_and_view = ctypes.byref(array), memoryview(array)
 
 
 class Library:
     """The loaded library. Raises: OSError or AttributeError if the file is not such a library."""
 
     def __init__(self, path: Path) -> None:
-        symbol = ("transcode", ctypes.CDLL(str(path.absolute())))
         # Getting the GIL back from a busy thread takes hundreds of times as long as converting a pod.
-        self._call_with_gil = ctypes.PYFUNCTYPE(*_SIGNATURE)(symbol)
-        self.call = ctypes.CFUNCTYPE(*_SIGNATURE)(symbol)
+        self._call_with_gil = ctypes.PyDLL(str(path.absolute())).transcode
+        self.call = ctypes.CDLL(str(path.absolute())).transcode
         self._buffer = _ThreadBuffer()
 
     def transcode(self, table: Table, text: bytes) -> bytes | None:
         """Returns the message for an object's JSON, or None if the library declines it."""
         rows, names = table
-        address, view = self._buffer.address_and_view
+        output, view = self._buffer.pointer_and_view
         call = self._call_with_gil if len(text) <= _BUFFER_BYTES else self.call
-        size = call(rows, names, text, len(text), address, _BUFFER_BYTES)
+        size = call(rows, names, text, len(text), output, _BUFFER_BYTES)
         if size == _OUTPUT_FULL:
             # A message is almost always shorter than its JSON. Python converts what is much longer.
             view = memoryview(bytearray(len(text) + _BUFFER_BYTES))
-            size = self.call(
-                rows, names, text, len(text), ctypes.byref(ctypes.c_char.from_buffer(view)), len(view)
-            )
+            output = ctypes.byref(ctypes.c_char.from_buffer(view))
+            size = self.call(rows, names, text, len(text), output, len(view))
         return view[:size].tobytes() if size >= 0 else None
 
 

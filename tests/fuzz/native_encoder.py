@@ -1,6 +1,6 @@
 """Fuzzes the native protobuf encoder under AddressSanitizer and UndefinedBehaviorSanitizer.
 
-    python -m tests.fuzz.native_encoder [--seed N] [--objects N]
+    python -m tests.fuzz.native_encoder [--seed N] [--objects N] [--portable]
 
 It mutates the JSON of random objects of every message type. Each buffer is a separate allocation of the exact
 size, and some output buffers are too small. Whatever the encoder accepts must also equal the Python encoder's
@@ -113,6 +113,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--objects", type=int, default=10_000)
+    parser.add_argument("--portable", action="store_true", help="fuzz the code for CPUs other than x86-64")
     parser.add_argument("--library", type=Path, help="fuzz this build in this process")
     options = parser.parse_args()
     if options.library:
@@ -120,7 +121,8 @@ def main() -> int:
         return 0
     with tempfile.TemporaryDirectory() as directory:
         library = f"{directory}/library.so"
-        subprocess.run(["gcc", *_FLAGS, "-o", library, native_encoder.SOURCE], check=True)
+        portable = ["-U__SSE2__"] if options.portable else []
+        subprocess.run(["gcc", *_FLAGS, *portable, "-o", library, native_encoder.SOURCE], check=True)
         runtime = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
         # Python does not free everything when it exits, and the library allocates nothing.
         environment = os.environ | {"LD_PRELOAD": runtime, "ASAN_OPTIONS": "detect_leaks=0"}

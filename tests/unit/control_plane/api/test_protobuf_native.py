@@ -119,13 +119,13 @@ def test_escapes_of_other_json_writers_are_decoded(library, item):
     assert convert_scalar(library, "string", text) == encode_scalar("string", item)
 
 
-def test_end_of_embedded_json_is_found_wherever_escapes_and_brackets_fall_in_a_word(library):
-    for pieces in itertools.product(("\\", '"', "]", "{", "ab"), repeat=4):
-        for offset in range(8):
-            item = {"x" * offset: ["".join(pieces), {}]}
-            assert convert_scalar(library, "any", to_json(item) + b',"b":[[0,0,0]]') == encode_scalar(
-                "any", item
-            )
+def test_end_of_embedded_json_is_found_wherever_escapes_and_brackets_fall_in_a_block(library):
+    table, encode = table_of(schema.OBJECT_META), protobuf_encoder.message_encoder(schema.OBJECT_META)
+    for pieces in itertools.product(("\\", '"', "]", "{", "a"), repeat=3):
+        for offset in range(40, 70):
+            fields = {"x" * offset: ["".join(pieces), {}, [[]]]}
+            obj = {"managedFields": [{"fieldsV1": fields, "manager": "]}" * 70}]}
+            assert library.transcode(table, to_json(obj)) == encode(obj)
 
 
 @pytest.mark.parametrize("size", [127, 128, 16383, 16384, 131068, 131069, 2**21 - 1, 2**21])
