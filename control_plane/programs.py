@@ -36,7 +36,7 @@ def _skip_unused_imports() -> None:
 
 
 def _run_component(program: str, package: str) -> Any:
-    gc.disable()  # Collecting during the imports would take a sixth of their time.
+    gc.disable()  # Imports create little garbage, and collecting would take a sixth of their time.
     try:
         if _runs_only_our_code(program):
             _skip_unused_imports()
@@ -50,7 +50,6 @@ def _run_component(program: str, package: str) -> Any:
             "KubeForge's clone"
         )
     finally:
-        gc.collect()  # The garbage would stay forever once it is frozen.
         gc.freeze()
         gc.enable()
     return module.main()
