@@ -36,7 +36,7 @@ enum form {
     STRING, INTEGER, BOOL, DOUBLE, BYTES, TIME, QUANTITY, INT_OR_STRING, EMBEDDED_JSON,
     MESSAGE,         /* `target` is the message's first row. */
     LAST_MESSAGE,    /* A top-level MESSAGE after which the rest of the object is not read. */
-    INLINED,         /* A MESSAGE whose fields are keys of the enclosing object. These rows come last. */
+    INLINED,         /* A MESSAGE whose fields are keys of the enclosing object. Nameless, and last. */
     INLINED_KEY,     /* A key of the message's INLINED row with the index `target` among them. */
     LIST, MAP,       /* `target` is the element's row. */
     WRAPPER,         /* A message that holds only the field in row `target`. */
@@ -269,9 +269,30 @@ static bool put_escaped_character(struct state *s) {
     return accept(s, 'u') && put_code_point(s);
 }
 
+/* Copies the rest of a string of up to 127 bytes without escapes, unless a buffer ends nearby. */
+static bool copy_short_string(struct state *s, uint8_t *content) {
+    const uint8_t *start = s->in;
+    TRY(remaining(s) >= 128 && s->out_end - content >= 128);
+    for (int size = 0; size < 128; size += 16) {
+        vector text = load(start + size);
+        memcpy(content + size, &text, sizeof text);
+        uint64_t found = to_bits((vector)((text == '"') | (text == '\\')));
+        if (found) {
+            size += __builtin_ctzll(found);
+            TRY(start[size] == '"');
+            content[-1] = (uint8_t)size;
+            s->in = start + size + 1;
+            s->out = content + size;
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool encode_string(struct state *s, unsigned number) {
     uint8_t *content;
     TRY(accept(s, '"') && (content = open_field(s, number)));
+    if (copy_short_string(s, content)) return true;
     for (;;) {
         const uint8_t *start = s->in;
         s->in = find_string_special(start, s->in_end);
@@ -403,18 +424,28 @@ static bool encode_json_text(struct state *s, unsigned number) {
 
 static bool encode_value(struct state *s, const struct row *row);
 
-static const struct row *find_row(const struct state *s, const struct row *row, const uint8_t *name,
-                                  size_t size) {
-    for (; row->form != END && row->form != INLINED; row++) {
-        const uint8_t *row_name = s->names + row->name_offset;
-        if (row->name_size == size && *row_name == *name && !memcmp(row_name, name, size)) return row;
-    }
+static bool has_name(const struct state *s, const struct row *row, const uint8_t *name, size_t size) {
+    const uint8_t *row_name = s->names + row->name_offset;
+    TRY(row->name_size == size);
+    if (size > 16 || s->in_end - name < 16) return !memcmp(row_name, name, size);
+    /* The table's names are padded for this. */
+    return !(to_bits((vector)(load(row_name) != load(name))) & ((1u << size) - 1));
+}
+
+/* Rows are sorted by name, as most stored keys are. So the search starts at `hint`, and wraps around. */
+static const struct row *find_row(const struct state *s, const struct row *rows, const struct row *hint,
+                                  const uint8_t *name, size_t size) {
+    for (const struct row *row = hint; row->name_size; row++)
+        if (has_name(s, row, name, size)) return row;
+    for (const struct row *row = rows; row < hint; row++)
+        if (has_name(s, row, name, size)) return row;
     return NULL;
 }
 
 /* The content of a message: its own fields in the order of the keys, and then the inlined structs. */
 static bool put_fields(struct state *s, const struct row *rows) {
     const uint8_t *start = s->in;
+    const struct row *hint = rows;
     uint32_t inlined_in_use = 0;
     TRY(accept(s, '{'));
     if (accept(s, '}')) return true;
@@ -422,7 +453,8 @@ static bool put_fields(struct state *s, const struct row *rows) {
         const uint8_t *name;
         size_t size;
         TRY(read_plain_string(s, &name, &size) && accept(s, ':'));
-        const struct row *row = find_row(s, rows, name, size);
+        const struct row *row = find_row(s, rows, hint, name, size);
+        if (row) hint = row + 1;
         if (row == NULL) {
             TRY(skip_value(s));
         } else if (row->form == INLINED_KEY) {

@@ -30,6 +30,8 @@ _FORMS: Final = (
 )  # fmt: skip
 _ROW: Final = struct.Struct("<IIHBB")
 _SHARED_FORMS: Final = {"int32": "integer", "int64": "integer", "micro_time": "time"}
+#: Names are compared 16 bytes at a time.
+_NAME_PADDING: Final = bytes(16)
 _OUTPUT_FULL: Final = -2
 #: Each thread's output buffer. Larger objects get their own, and other threads run while they are converted.
 _BUFFER_BYTES: Final = 128 << 10
@@ -66,7 +68,10 @@ class _TableBuilder:
         self.rows += [self._pack("end", 0, 0)] * (count + 1)
         if definition:
             self._first_rows[definition] = first
-        own_rows = [self._field(row.number, row.type, row.name, is_last=is_last) for row in layout.rows]
+        own_rows = [
+            self._field(row.number, row.type, row.name, is_last=is_last)
+            for row in sorted(layout.rows, key=lambda row: row.name)
+        ]
         inlined_rows = [
             self._pack("inlined", number, self.add_layout(inner_layout))
             for number, inner_layout in layout.inlined.items()
@@ -108,7 +113,7 @@ def compile_table(layout: protobuf_table.Layout) -> Table:
     """Returns the table for a top-level message. If it has one field, the rest of an object is not read."""
     builder = _TableBuilder()
     builder.add_layout(layout, is_last=len(layout.rows) == 1 and not layout.inlined)
-    return Table(b"".join(builder.rows), bytes(builder.names))
+    return Table(b"".join(builder.rows), bytes(builder.names) + _NAME_PADDING)
 
 
 class _ThreadBuffer(threading.local):
