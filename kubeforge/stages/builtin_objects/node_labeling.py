@@ -41,7 +41,9 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
     if machine not in inventory.control_plane:
         return labels
     has_other_backends = not all(map(hybrid.is_outside_cloud, inventory.workers))
-    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if has_other_backends else {}) | labels
+    # Clients of Services on the nodes' own addresses know the first node's, which no worker can take over.
+    is_dedicated = has_other_backends and not inventory.settings.metal_load_balancer.node_addresses
+    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if is_dedicated else {}) | labels
 
 
 def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:

@@ -18,11 +18,12 @@ from kubeforge.config import network_plugins
 from kubeforge.inventory import dns_port, load, model
 from kubeforge.inventory.features import table as features
 from kubeforge.operations.migration import interface, schedule
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import manifests, node_labeling
 from kubeforge.stages.converge import variables
 from kubeforge.stages.preflight import facts, port_conflicts
 from kubeforge.state import identity
 from kubeforge.state import local as states
+from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 
 def inventory_with(directory: Path, **settings: object) -> model.Inventory:
@@ -166,3 +167,13 @@ def test_listeners_cannot_have_the_ports_of_the_gateways_nodes(tmp_path):
         with pytest.raises(Problem, match="is reserved"):
             ports.assign_port(gateway, port, "http", None)
     assert [ports.assign_port(gateway, port, "http", None) for port in (80, 53, 30080)] == [80, 53, 30080]
+
+
+@pytest.mark.parametrize("node_addresses", [True, False])
+def test_first_worker_does_not_take_services_off_the_first_nodes_address(tmp_path, node_addresses):
+    groups = host_group_yaml("control_plane", "10.0.0.11") + host_group_yaml("workers", "10.0.0.21")
+    inventory = load.load(
+        write(tmp_path, f"metal_load_balancer: {{node_addresses: {node_addresses}}}", groups)
+    )
+    labels = node_labeling.node_labels(inventory, inventory.control_plane[0])
+    assert labels.keys().isdisjoint(node_labeling.DEDICATED_LABELS) == node_addresses
