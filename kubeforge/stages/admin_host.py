@@ -65,7 +65,7 @@ def prepare_admin_host(
         host.prepare(report, settings.local.release)
         spec = image.image_spec(settings.local.image, settings.local.release)
         with fan_out.background(lambda: _fill_cache(inventory, state, progress)) as filling:
-            image.ensure_image(spec, report, state.machines_dir / "image.log")
+            image.ensure_image(spec, report, state.root / "machines/image.log")
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
     filling.result()

@@ -13,9 +13,12 @@ import yaml
 
 from kubeforge import errors, progress
 from kubeforge.inventory import load, ssh_options
+from kubeforge.stages import admin_host
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible
+from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.local import host, image
 from kubeforge.state import local as states
 from kubeforge.workflows import pipeline
 
@@ -86,3 +89,17 @@ def test_missing_scheduler_plugin_fails_up_before_provisioning(
 ) -> None:
     with pytest.raises(errors.ConfigError, match="neither a wheel nor a directory"):
         _run_up(tmp_path, monkeypatch, scheduler={"plugins": ["missing"]})
+
+
+def test_log_of_the_machine_image_is_not_among_the_machines_keys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host, "require_linux_root", lambda: None)
+    monkeypatch.setattr(host, "prepare", lambda *arguments: None)
+    monkeypatch.setattr(bundle, "run", lambda *arguments, **options: {})
+    monkeypatch.setattr(image, "ensure_image", lambda spec, report, log: states.write_atomic(log, "built"))
+    inventory = load.load(Path(__file__).parents[4] / "inventories/local.yml")
+    state, now = states.ClusterState(tmp_path / "state"), datetime.datetime.now(datetime.UTC)
+    admin_host.prepare_admin_host(inventory, state, now, print)
+    pki.run(inventory, state, now)
+    assert list(state.root.rglob("image.log")) == [state.root / "machines/image.log"]

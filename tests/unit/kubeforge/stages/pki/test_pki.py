@@ -51,6 +51,14 @@ def test_second_pki_run_changes_no_files(inventory: model.Inventory, state: stat
     assert digests(state) == before
 
 
+def test_stray_file_is_not_taken_for_a_removed_machine(
+    inventory: model.Inventory, state: states.ClusterState
+) -> None:
+    stage.run(inventory, state, NOW)
+    (state.machines_dir / ".DS_Store").touch()
+    assert stage.run(inventory, state, NOW).changes == ()
+
+
 def test_existing_custom_ca_is_used(inventory: model.Inventory, state: states.ClusterState) -> None:
     custom_ca = certificates.create_ca("Example", "rsa-2048", 1000 * DAY, NOW)
     states.write_atomic(state.pki_dir / "ca.crt", custom_ca.pair.certificate)
