@@ -13,9 +13,9 @@ import contextlib
 from collections.abc import Callable, Sequence
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, node_addresses, validation_names
+from control_plane.api import meta, node_addresses, selectors, validation_names
 from control_plane.api.meta import Object
-from control_plane.api.resources import NODES, PODS
+from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS
 from control_plane.client import rest
 from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import hybrid, members, model
@@ -168,7 +168,10 @@ class Drainer:
         for pod in list(pods_left):
             uid, workload = meta.uid_of(pod), eviction.workload_of(pod)
             name, siblings = f"{meta.namespace_of(pod)}/{meta.name_of(pod)}", replicas.get(workload, [pod])
-            if uid in returned_uids and await self._may_stay(api, evictor, workload, siblings):
+            obstacle = (
+                await self._why_cannot_stay(api, evictor, pod, siblings) if uid in returned_uids else ""
+            )
+            if uid in returned_uids and not obstacle:
                 pods_left.remove(pod)
                 if uid not in self._staying_uids:
                     self._staying_uids.add(uid)
@@ -180,10 +183,8 @@ class Drainer:
                 reason = "it is still terminating"
             elif not (reason := await evictor.evict(pod, siblings)):
                 self._evicted_workloads.add(workload)
-            if uid in returned_uids:
-                reason = (
-                    f"it returned to the node despite the cordon, and {workload} has no ready pod elsewhere"
-                )
+            if obstacle:
+                reason = f"it returned to the node despite the cordon, and {obstacle}"
             if reason:
                 blocked_reasons[name] = reason
         if not pods_left:
@@ -194,15 +195,41 @@ class Drainer:
         )
         return True
 
-    async def _may_stay(
-        self, api: rest.Client, evictor: eviction.Evictor, workload: eviction.Workload, pods: Sequence[Object]
-    ) -> bool:
-        """Return whether a workload can lose its pods on the drained nodes, as it would by an eviction."""
-        elsewhere = [pod for pod in pods if pod["spec"].get("nodeName") not in self._names]
-        if evictor.allows_downtime or evictor.count_available(elsewhere):
-            return True
+    async def _why_cannot_stay(
+        self, api: rest.Client, evictor: eviction.Evictor, pod: Object, replicas: Sequence[Object]
+    ) -> str:
+        """Return why a pod must not stop with its machine, by an eviction's rules, or an empty string."""
+        if name := await self._find_dependent_pdb(api, pod):
+            return f"the PodDisruptionBudget {name} needs it"
+        if evictor.allows_downtime or evictor.count_available(self._elsewhere(replicas)):
+            return ""
+        workload = eviction.workload_of(pod)
         desired = await eviction.desired_pods(api, workload)
-        return (len(pods) if desired is None else desired) <= 1
+        if desired == 1 and (pods := await eviction.pods_of_deployment(api, workload)):
+            is_needed = not evictor.count_available(self._elsewhere(pods))
+        else:
+            is_needed = (len(replicas) if desired is None else desired) > 1
+        return f"{workload} has no ready pod elsewhere" if is_needed else ""
+
+    async def _find_dependent_pdb(self, api: rest.Client, pod: Object) -> str:
+        """Return the name of a PDB of this pod that the pods on the other nodes do not satisfy, if any."""
+        namespace = meta.namespace_of(pod)
+        for pdb in (await api.list(POD_DISRUPTION_BUDGETS, namespace)).items:
+            try:
+                selector = selectors.from_label_selector(pdb.get("spec", {}).get("selector"))
+            except selectors.SelectorError:
+                continue  # Evictions ignore such a PDB too.
+            if selector.matches(meta.labels_of(pod)):
+                others = self._elsewhere((await api.list(PODS, namespace)).items)
+                healthy = sum(
+                    eviction.is_ready(other) and selector.matches(meta.labels_of(other)) for other in others
+                )
+                if healthy < pdb.get("status", {}).get("desiredHealthy", 0):
+                    return meta.name_of(pdb)
+        return ""
+
+    def _elsewhere(self, pods: Sequence[Object]) -> list[Object]:
+        return [pod for pod in pods if pod["spec"].get("nodeName") not in self._names]
 
     def _timeout_error(self, names: Sequence[str], timeout: float) -> errors.VerifyError:
         lines = [

@@ -76,7 +76,7 @@ async def _get_controller(
     return controller
 
 
-async def _pods_of_deployment(api: rest.Client, workload: Workload) -> list[Object]:
+async def pods_of_deployment(api: rest.Client, workload: Workload) -> list[Object]:
     """Return the unfinished pods of a ReplicaSet's Deployment, if that wants several."""
     if CONTROLLERS.get((workload.api_version, workload.kind)) is not resources.REPLICA_SETS:
         return []
@@ -146,7 +146,7 @@ class Evictor:
             return False
         desired = await desired_pods(self._api, workload_of(pod))
         # During a rollout, several ReplicaSets share a Deployment's replicas.
-        if desired == 1 and (pods := await _pods_of_deployment(self._api, workload_of(pod))):
+        if desired == 1 and (pods := await pods_of_deployment(self._api, workload_of(pod))):
             return self.count_available(pods) <= 1
         return (sum(not meta.is_deleting(other) for other in replicas) if desired is None else desired) > 1
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from control_plane.api.errors import StatusError
-from control_plane.api.resources import DEPLOYMENTS, NODES, PODS, REPLICA_SETS
+from control_plane.api.resources import DEPLOYMENTS, NODES, POD_DISRUPTION_BUDGETS, PODS, REPLICA_SETS
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Unavailable
 from kubeforge import api_session, errors, waiting
@@ -265,6 +265,35 @@ def test_returning_replacements_do_not_stay_if_the_workload_has_no_other_ready_p
         drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
     server.progress.clear()
     drain.drain_nodes(SimpleNamespace(allows_downtime=True), state, ["w1"], server.report, timeout=10)
+
+
+@pytest.mark.parametrize("allows_downtime", [False, True])
+def test_returning_replacements_do_not_stay_if_a_pdb_counts_on_them(
+    server, state, returning_pods, allows_downtime
+):
+    def protect(app, count):
+        spec, status = {"selector": {"matchLabels": {"app": app}}}, {"desiredHealthy": count}
+        metadata = {"name": app, "namespace": "ns"}
+        server.store(POD_DISRUPTION_BUDGETS, {"metadata": metadata, "spec": spec, "status": status})
+
+    # The API allows each eviction, because the previous replacement has become ready in the meantime.
+    add_replicas(server, {"a": "w1", "b": "w1", "c": "w2"}, desired=3)
+    protect("web", 2)
+    protect("other", 5)
+    inventory = SimpleNamespace(allows_downtime=allows_downtime)
+    with pytest.raises(errors.VerifyError, match=r"ns/a\++: it returned .* PodDisruptionBudget web needs it"):
+        drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=5)
+    protect("web", 1)
+    drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=5)
+
+
+def test_returning_replacements_do_not_stay_if_they_are_all_that_a_rollout_has(server, state, returning_pods):
+    spec = {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}}
+    deployment = add_controller(server, DEPLOYMENTS, "web", spec)
+    add_replicas(server, {"a": "w1"}, deployment, desired=1, replica_set="old")
+    add_replicas(server, {"b": "w1"}, deployment, desired=1, replica_set="new")
+    with pytest.raises(errors.VerifyError, match="it returned to the node despite the cordon"):
+        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
 
 
 def test_control_plane_node_is_drained_only_on_request(server, state):
