@@ -119,7 +119,9 @@ class Ports:
         """
         if self._get_dedicated_port is not None:
             return self._get_dedicated_port(gateway, port)
-        if port in _RESERVED_HOST_PORTS or any(port in ports for ports in self._node_ports):
+        is_needed = port in _RESERVED_HOST_PORTS or any(port in ports for ports in self._node_ports)
+        # Listeners of these two bind nothing new, because they share the ports of Ingresses.
+        if is_needed and port not in STANDARD_PORTS:
             raise Problem("PortUnavailable", f"port {port} is reserved for the nodes' own services")
         for standard_port, moved_port in self._moved_ports.items():
             if port == moved_port != standard_port:

@@ -151,8 +151,7 @@ def test_services_on_node_addresses_leave_the_clusters_ports_alone(tmp_path: Pat
     assert not features.machines_with(inventory, "metal-load-balancer")
 
 
-def test_listeners_cannot_have_the_ports_of_the_gateways_nodes(tmp_path):
-    inventory = inventory_with(tmp_path, gateway={"enabled": True}, node_port_range="20000-20999")
+def listener_ports(inventory: model.Inventory) -> listeners.Ports:
     annotations = manifests.template_values(inventory, b"", "", "")["class_annotations"]
     classes = ingress_classes.read(
         [
@@ -162,7 +161,12 @@ def test_listeners_cannot_have_the_ports_of_the_gateways_nodes(tmp_path):
             }
         ]
     )
-    ports, gateway = listeners.Ports(None, classes.ports, classes.reserved_ports), ObjectKey("ns", "web")
+    return listeners.Ports(None, classes.ports, classes.reserved_ports)
+
+
+def test_listeners_cannot_have_the_ports_of_the_gateways_nodes(tmp_path):
+    inventory = inventory_with(tmp_path, gateway={"enabled": True}, node_port_range="20000-20999")
+    ports, gateway = listener_ports(inventory), ObjectKey("ns", "web")
     for port in (22, 4443, 10253, 20000, 20999):
         with pytest.raises(Problem, match="is reserved"):
             ports.assign_port(gateway, port, "http", None)
@@ -177,3 +181,27 @@ def test_first_worker_does_not_take_services_off_the_first_nodes_address(tmp_pat
     )
     labels = node_labeling.node_labels(inventory, inventory.control_plane[0])
     assert labels.keys().isdisjoint(node_labeling.DEDICATED_LABELS) == node_addresses
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        pytest.param(
+            {"gateway": {"enabled": True}, "node_port_range": "80-2000"}, [80, 443], id="node-ports"
+        ),
+        pytest.param(
+            {
+                "gateway": {"enabled": True, "https_port": 9443},
+                "component_flags": {"kube-apiserver": {"secure-port": "443"}},
+            },
+            [80, 9443],
+            id="api-on-443",
+        ),
+    ],
+)
+def test_listeners_can_always_have_the_ports_of_ingresses(tmp_path, settings, expected):
+    ports, gateway = listener_ports(inventory_with(tmp_path, **settings)), ObjectKey("ns", "web")
+    assert [
+        ports.assign_port(gateway, 80, "http", None),
+        ports.assign_port(gateway, 443, "https", None),
+    ] == expected
