@@ -11,6 +11,7 @@ import atexit
 import functools
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,7 @@ PAUSE = "localhost/kubeforge/pause:1"
 BUSYBOX = "localhost/kubeforge/busybox:1"
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 _NETWORK_NAMES = ("hostname-server", "wget", "httpget", "resolve")
+_STATIC_OPTIONS = ("-Os", "-static", "-s")
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSWD = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/nonexistent:/bin/false\n"
 _GROUP = "root:x:0:\nnobody:x:65534:\n"
@@ -103,40 +105,53 @@ def _compile_static_program(program: str, arch: str) -> bytes:
     with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory:
         output = Path(directory) / program
         environment = os.environ | {"HOME": paths.home()}  # Zig keeps its cache there.
-        for command in _compiler_commands(PROGRAMS / f"{program}.c", output, arch):
-            result = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
-            if result.returncode:
-                reason = (result.stderr.strip().splitlines() or ["?"])[-1]
-                raise errors.BundleError(
-                    f"compiling {program} for {arch} failed: {reason}",
-                    hint="to avoid the compiler, set images.pause and images.test to images in a registry",
-                )
+        source = PROGRAMS / f"{program}.c"
+        commands = _commands_with_packaged_musl(source, output, arch)
+        if commands and all(_run(command, environment).returncode == 0 for command in commands):
+            return output.read_bytes()
+        # Zig works for any target, but first builds musl, which takes a hundred times as long.
+        command = [sys.executable, "-m", "ziglang", "cc", f"--target={arch}-linux-musl", *_STATIC_OPTIONS]
+        result = _run([*command, "-o", str(output), str(source)], environment)
+        if result.returncode:
+            raise errors.BundleError(
+                f"compiling {program} for {arch} failed: {(result.stderr.strip().splitlines() or ['?'])[-1]}",
+                hint="to avoid the compiler, set images.pause and images.test to images in a registry",
+            )
         return output.read_bytes()
 
 
-def _compiler_commands(source: Path, output: Path, arch: str) -> list[list[str]]:
-    """Return the commands that build a program. They use the distribution's build of musl if there is one.
-
-    Zig works for any target, but first builds musl, which takes a hundred times as long as the programs.
-    """
-    zig, target = [sys.executable, "-m", "ziglang"], f"{arch}-linux-musl"
-    options = ["-Os", "-static", "-s", "-o", str(output), str(source)]
-    is_native = sys.platform == "linux" and arch == python_dependencies.host_arch()
-    if is_native and shutil.which("musl-gcc"):
-        return [["musl-gcc", *options]]
+def _commands_with_packaged_musl(source: Path, output: Path, arch: str) -> list[list[str]]:
+    """Return the commands that build a program with the distribution's musl, or none if it has none."""
+    if sys.platform != "linux" or arch != python_dependencies.host_arch():
+        return []
+    if shutil.which("musl-gcc"):
+        return [["musl-gcc", *_STATIC_OPTIONS, "-o", str(output), str(source)]]
     # On other architectures, musl needs the compiler's library for its floating-point numbers.
-    if is_native and arch == "x86_64" and (root := _fetch_package("musl-dev")):
-        headers, code = str(root / "usr/include" / target), f"{output}.o"
-        start, prologue, library, epilogue = (
-            str(root / "usr/lib" / target / name) for name in ("crt1.o", "crti.o", "libc.a", "crtn.o")
-        )
-        compiler = [*zig, "clang", f"--target={target}", "-Os", "-nostdinc", "-isystem", headers]
-        linker = [*zig, "ld.lld", "-static", "-s", "--gc-sections", "-o", str(output)]
-        return [
-            [*compiler, "-c", "-o", code, str(source)],
-            [*linker, start, prologue, code, library, epilogue],
-        ]
-    return [[*zig, "cc", f"--target={target}", *options]]
+    if arch != "x86_64" or not (root := _fetch_package("musl-dev")):
+        return []
+    zig, target = [sys.executable, "-m", "ziglang"], f"{arch}-linux-musl"
+    headers, code = str(root / "usr/include" / target), f"{output}.o"
+    start, prologue, library, epilogue = (
+        str(root / "usr/lib" / target / name) for name in ("crt1.o", "crti.o", "libc.a", "crtn.o")
+    )
+    compiler = [*zig, "clang", f"--target={target}", "-Os", "-nostdinc", "-isystem", headers]
+    linker = [*zig, "ld.lld", "-static", "-s", "--gc-sections", "-o", str(output)]
+    return [[*compiler, "-c", "-o", code, str(source)], [*linker, start, prologue, code, library, epilogue]]
+
+
+def _run(
+    command: list[str], environment: dict[str, str], directory: Path | None = None
+) -> subprocess.CompletedProcess[str]:
+    """Run a program, and leave an ordinary failure to the caller.
+
+    Raises: errors.BundleError if it is interrupted, which is how a background thread learns of Ctrl-C.
+    """
+    result = subprocess.run(
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False
+    )
+    if -result.returncode in (signal.SIGINT, signal.SIGTERM):
+        raise errors.BundleError(f"{Path(command[0]).name} was interrupted", hint="run the command again")
+    return result
 
 
 def _fetch_static_busybox() -> tuple[bytes, list[str]] | None:
@@ -172,9 +187,7 @@ def _run_apt(command: list[str], directory: Path | None = None) -> bool:
         return False
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
     for attempt in (command, ["apt-get", "update", "-q"], command):
-        result = subprocess.run(
-            attempt, cwd=directory, env=environment, capture_output=True, text=True, check=False
-        )
+        result = _run(attempt, environment, directory)
         if attempt is command and result.returncode == 0:
             return True
     return False

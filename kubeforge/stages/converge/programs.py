@@ -6,6 +6,7 @@ import contextlib
 import functools
 import importlib.util
 import shlex
+import signal
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -42,11 +43,16 @@ def _load_module(name: str) -> ModuleType:
 def prebuild_archives(bundle: Path, *, for_workers: bool) -> None:
     """Build the archives that the role `python_services` sends, so that no machine has to wait for them."""
     archives = _load_module("archives")
-    # The role reports a damaged wheel, should it still need it.
-    with contextlib.suppress(archives.ChecksumError):
+    # Ctrl-C would stop the compiler, which inherits this mask, but not the thread that caches its output.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
         archives.prebuild(bundle, SERVICES_ROOT, ())
         if for_workers:
             archives.prebuild(bundle, SERVICES_ROOT, OMITTED_ON_WORKERS)
+    except archives.ChecksumError:
+        pass  # The role reports a damaged wheel, should it still need it.
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 class Process:

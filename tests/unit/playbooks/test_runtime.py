@@ -98,7 +98,9 @@ def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_
         assert installed() == expected and not runtime.run(params, True)["changed"]
 
 
-def test_prebuilt_archives_are_those_that_the_role_sends(tmp_path, monkeypatch):
+@pytest.fixture
+def checksums(tmp_path, monkeypatch):
+    """Makes `tmp_path` a bundle for Python 3.99, and the cache."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     (tmp_path / "wheels").mkdir()
     checksums = {}
@@ -108,6 +110,24 @@ def test_prebuilt_archives_are_those_that_the_role_sends(tmp_path, monkeypatch):
             wheel.writestr(f"{package}.py", "")
         checksums[name] = hashlib.sha256((tmp_path / name).read_bytes()).hexdigest()
     (tmp_path / "manifest.json").write_text(json.dumps({"target": {"python": "3.99"}, "files": checksums}))
+    return checksums
+
+
+def test_ctrl_c_leaves_no_half_compiled_archive_in_the_cache(tmp_path, monkeypatch, checksums):
+    compiler = tmp_path / "python3.99"
+    compiler.write_text(
+        f"#!{sys.executable}\nimport os, signal, sys\n"
+        "signal.signal(signal.SIGINT, signal.SIG_DFL)\nos.kill(os.getpid(), signal.SIGINT)\n"
+        "open(sys.argv[-1] + '/last.pyc', 'w').close()\n"
+    )
+    compiler.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    programs.prebuild_archives(tmp_path, for_workers=False)
+    archives = [gzip.decompress(path.read_bytes()) for path in tmp_path.glob("kubeforge/runtime/*.tar.gz")]
+    assert [b"last.pyc" in archive for archive in archives] == [True, True]
+
+
+def test_prebuilt_archives_are_those_that_the_role_sends(tmp_path, checksums):
     programs.prebuild_archives(tmp_path, for_workers=True)
 
     root = yaml.safe_load(resources.path("roles/python_services/defaults/main.yml").read_text())
