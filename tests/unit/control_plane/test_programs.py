@@ -1,5 +1,6 @@
 """Installed services skip the names of earlier releases, while plugins and users' programs keep them."""
 
+import re
 import subprocess
 import sys
 import tomllib
@@ -89,6 +90,32 @@ def test_plugin_in_an_installed_scheduler_can_use_released_names(source, tmp_pat
 )
 def test_custom_program_that_starts_a_service_keeps_released_names(name, before, tmp_path):
     assert "old names work" in run_script(tmp_path / name, "kube-proxy", before=before, after=_USE_OLD_NAMES)
+
+
+def test_installed_api_server_finds_atomic_values_in_the_list_items_of_a_policy_mutation(tmp_path):
+    code = """
+from control_plane.api.structured import schema
+from control_plane.apiserver.admission.policy import application
+pod = {"spec": {"containers": [{"name": "app", "args": ["--debug"]}]}}
+print(application._atomic_paths(schema.type_of_definition("io.k8s.api.core.v1.Pod"), pod, ""))
+"""
+    output = run_script(tmp_path / "kube-apiserver", "kube-apiserver", after=code)
+    assert "['.spec.containers[0].args']" in output
+
+
+def test_services_look_up_no_renamed_member_by_a_string():
+    """mypy finds other uses of old names. These would work in tests, and yield a default in a service."""
+    old_members = {
+        name.partition(".")[2] for module in renamed.NAMES.modules() for name in renamed.names(module)
+    }
+    looked_up = {
+        name
+        for path in Path(control_plane.__file__).parent.rglob("*.py")
+        if "compat" not in path.parts[-2:]
+        for name in re.findall(r'(?:getattr|hasattr)\([^,]+,\s*"(\w+)"', path.read_text())
+    }
+    # These are looked up on unrelated classes, where they are current names.
+    assert looked_up & old_members <= {"code", "compare", "context", "message", "operation", "size"}
 
 
 def test_modules_that_load_before_the_hook_need_nothing_from_it():

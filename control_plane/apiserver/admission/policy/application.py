@@ -116,11 +116,9 @@ def _atomic_paths(type_: structured.Type, value: Any, path: str) -> list[str]:
             field_type = type_.declared_fields.get(name)
             if field_type is not None:
                 paths += _atomic_paths(field_type[1], item, f"{path}.{name}")
-    elif isinstance(value, list):
-        element = getattr(type_, "element", None)
-        if element is not None:
-            for index, item in enumerate(value):
-                paths += _atomic_paths(element, item, f"{path}[{index}]")
+    elif isinstance(value, list) and isinstance(type_, structured.AssociativeList):
+        for index, item in enumerate(value):
+            paths += _atomic_paths(type_.element_type, item, f"{path}[{index}]")
     return paths
 
 
