@@ -32,6 +32,8 @@ _ROW: Final = struct.Struct("<IIHBB")
 _SHARED_FORMS: Final = {"int32": "integer", "int64": "integer", "micro_time": "time"}
 #: Names are compared 16 bytes at a time.
 _NAME_PADDING: Final = bytes(16)
+#: The offset, entry size and count of the section headers, which end a 64-bit ELF file.
+_ELF_HEADER: Final = struct.Struct("<40xQ10xHH")
 _OUTPUT_FULL: Final = -2
 #: Each thread's output buffer. Larger objects get their own, and other threads run while they are converted.
 _BUFFER_BYTES: Final = 128 << 10
@@ -122,10 +124,21 @@ class _ThreadBuffer(threading.local):
         self.pointer_and_view = ctypes.byref(array), memoryview(array)
 
 
+def _check_is_complete(path: Path) -> None:
+    """Raises OSError for a truncated ELF file, because loading it would end the process with SIGBUS."""
+    data = path.read_bytes()
+    if len(data) >= _ELF_HEADER.size:
+        offset, entry_size, count = _ELF_HEADER.unpack_from(data)
+        if offset + entry_size * count <= len(data):
+            return
+    raise OSError("the file is incomplete")
+
+
 class Library:
     """The loaded library. Raises: OSError or AttributeError if the file is not such a library."""
 
     def __init__(self, path: Path) -> None:
+        _check_is_complete(path)
         # Getting the GIL back from a busy thread takes hundreds of times as long as converting a pod.
         self._call_with_gil = ctypes.PyDLL(str(path.absolute())).transcode
         self.call = ctypes.CDLL(str(path.absolute())).transcode

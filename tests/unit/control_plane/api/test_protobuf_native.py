@@ -7,7 +7,10 @@ import inspect
 import itertools
 import json
 import logging
+import os
 import random
+import subprocess
+import sys
 from concurrent import futures
 from typing import Any
 
@@ -232,6 +235,20 @@ def test_unusable_library_is_logged_and_python_takes_over(transcoder_with, tmp_p
     assert transcoder_with(path)(b'{"immutable":true}') == b"\x20\x01"
     [record] = caplog.records
     assert record.levelname == "WARNING" and f"{path} cannot be loaded" in record.message
+
+
+@pytest.mark.parametrize("size", [40, 1000, 5000, -1])
+def test_truncated_library_is_not_loaded(tmp_path, size):
+    """The loader would end the process with SIGBUS, so this runs in another one."""
+    path = tmp_path / "library.so"
+    path.write_bytes(native_encoder.library_path().read_bytes()[:size])
+    code = "from control_plane.api import protobuf_native; print(protobuf_native.load_library())"
+    environment = os.environ | {protobuf_native.LIBRARY_VARIABLE: str(path)}
+    result = subprocess.run(
+        [sys.executable, "-c", code], env=environment, capture_output=True, text=True, timeout=120
+    )
+    assert (result.returncode, result.stdout) == (0, "None\n")
+    assert f"{path} cannot be loaded: the file is incomplete" in result.stderr
 
 
 def test_installation_without_the_library_says_so_without_a_warning(transcoder_with, caplog):
