@@ -18,6 +18,8 @@ from control_plane.apiserver.apiextensions import schemas
 #: (value, path, errors)
 Check = Callable[[Any, str, list[FieldError]], None]
 
+#: The hashes of numbers are predictable, so a client can choose numbers that take quadratic time in a set.
+_MAX_HASHED_NUMBERS = 256
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
 
@@ -52,7 +54,10 @@ def find_new_duplicates(check: Check, new: Object, old: Object | None) -> list[F
 def are_plainly_unique(items: list[Any], keys: tuple[str, ...] | None) -> bool:
     """Whether the items of a set, or their first ``keys``, all differ. False if in doubt."""
     try:
-        return len(set(items) if keys is None else {item[keys[0]] for item in items}) == len(items)
+        values = items if keys is None else [item[keys[0]] for item in items]
+        if len(values) > _MAX_HASHED_NUMBERS and set(map(type, values)) != {str}:
+            return False
+        return len(set(values)) == len(values)
     except (LookupError, TypeError):
         return False
 

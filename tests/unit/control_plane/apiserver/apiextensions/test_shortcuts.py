@@ -90,6 +90,18 @@ def test_duplicate_list_items_are_found_as_without_shortcuts(monkeypatch: pytest
     assert error_count > 50
 
 
+@pytest.mark.parametrize("keys", [None, ("port",)])
+def test_numbers_of_a_long_list_are_not_hashed(keys: tuple[str, ...] | None) -> None:
+    """Their hashes are predictable, so a client could choose ones that take quadratic time in a set."""
+
+    class Number(float):
+        def __hash__(self) -> int:
+            pytest.fail("a number was hashed")
+
+    items = ["text", *map(Number, range(1000))]
+    assert not listtypes.are_plainly_unique([{"port": item} for item in items] if keys else items, keys)
+
+
 @pytest.fixture
 def evaluated_rules(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Records the source of each expression that runs."""
