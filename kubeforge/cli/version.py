@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import typer
+import sys
 
 import control_plane
+from kubeforge import terminal
 
 
 def version_text() -> str:
@@ -14,4 +15,4 @@ def version_text() -> str:
 
 def version() -> None:
     """Print the version."""
-    typer.echo(version_text())  # The text needs no escaping, and `output` is slow to import.
+    sys.stdout.write(f"{terminal.escape(version_text())}\n")  # `output` is slow to import.
