@@ -95,7 +95,7 @@ class Dataset:
     def pods(self) -> Iterator[Object]:
         """Running pods of ReplicaSets. The API server drops ``status`` when it creates one.
 
-        Each pod has a template of its own, so that no cache can serve one pod from another.
+        Each pod has a different template, so that no cache can serve one pod from another.
         """
         rng = self._seeded_random("pods")
         count = self._scaled_count(PODS)

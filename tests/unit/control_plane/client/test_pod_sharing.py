@@ -24,7 +24,7 @@ _VALUES = st.recursive(
 
 
 def interleaved_replicas(owners, replicas):
-    """Returns the first pod of each owner, then the second, and so on. Each has a status of its own."""
+    """Returns the first pod of each owner, then the second, and so on. Each has a different status."""
     pods = list(Dataset(scale=owners * replicas / dataset.PODS).pods())
     for index, pod in enumerate(pods):
         first = copy.deepcopy(pods[index % owners])
