@@ -38,6 +38,11 @@ SERVICE_PACKAGES = (
 KINDS = {"full": BARE_PACKAGES + SERVICE_PACKAGES, "bare": BARE_PACKAGES}
 BUILD_TIMEOUT = 1200.0
 """The build timeout in seconds, long enough for a slow mirror."""
+_EXCLUDE_DOCUMENTATION = (
+    'for name in man doc locale info; do rm -rf "${1:?}/usr/share/$name"/*; '
+    'echo "path-exclude=/usr/share/$name/*"; done > "$1/etc/dpkg/dpkg.cfg.d/excludes"'
+)
+"""With the same lines in `--dpkgopt`, mmdebstrap would start a Python filter for each essential package."""
 
 
 class ImageSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,8 +101,8 @@ def build_command(spec: ImageSpec, script: Path) -> list[str]:
     ]
     if spec.proxy:
         options.append(f'--aptopt=Acquire::http::Proxy "{spec.proxy}"')
-    options += [f"--dpkgopt=path-exclude=/usr/share/{path}/*" for path in ("man", "doc", "locale", "info")]
     options += [
+        f"--extract-hook={_EXCLUDE_DOCUMENTATION}",
         f"--include={','.join(spec.packages)}",
         f'--customize-hook=sh {shlex.quote(str(script))} "$1"',
     ]
