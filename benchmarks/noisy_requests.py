@@ -157,7 +157,8 @@ def threshold_requests() -> Iterator[Request]:
     yield build_request("paced labels", maps, metadata=invalid_labels("b", 1490))
     yield build_request("paced keys", maps, data={f"k{index}": "v" for index in range(1490)})
     slices = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
-    endpoints = [{"addresses": [f"fd00::{row}:{column}" for column in range(1, 100)]} for row in range(1, 16)]
+    # Addresses in the usual ranges are not parsed.
+    endpoints = [{"addresses": [f"100::{row}:{column}" for column in range(1, 100)]} for row in range(1, 16)]
     yield build_request("paced addresses", slices, addressType="IPv6", endpoints=endpoints)
     for name, fields in (
         ("labels", {"metadata": invalid_labels("c", 3990)}),

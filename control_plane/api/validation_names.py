@@ -8,6 +8,7 @@ Source: kubernetes/apimachinery pkg/util/validation/validation.go, ip.go, pkg/ap
 
 import ipaddress
 import re
+import socket
 from typing import Final
 
 from control_plane.api import memo
@@ -391,6 +392,28 @@ def _is_ipv4_mapped(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> b
 
 #: Leading zeros in a dotted decimal octet.
 _LEADING_ZERO: Final = re.compile(r"(?:^|(?<=[.:]))0{1,64}(?=[0-9]{1,64}\.)|(?<=\.)0{1,64}(?=[0-9])")
+
+
+_OCTET: Final = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_ORDINARY_IPV4: Final = re.compile(rf"(?!(?:0|127|169|224)\.)(?:{_OCTET}\.){{3}}{_OCTET}")
+#: Global and unique local addresses.
+_ORDINARY_IPV6: Final = re.compile("(?:[23][0-9a-f]|f[cd])[0-9a-f]{2}:[0-9a-f:]{1,34}")
+
+
+def ordinary_ip_family(text: str) -> str:
+    """Returns "IPv4" or "IPv6" for a canonical address that is in no special range, and otherwise "".
+
+    Such an address passes every check, and parsing it would take over ten times as long.
+    """
+    if _ORDINARY_IPV4.fullmatch(text):
+        return "IPv4"
+    if not _ORDINARY_IPV6.fullmatch(text):
+        return ""
+    try:
+        canonical = socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, text))
+    except OSError:
+        return ""
+    return "IPv6" if canonical == text else ""
 
 
 @memo.bounded_cache(1024)

@@ -41,12 +41,15 @@ def validate_endpoints_update(new: Object, old: Object) -> list[FieldError]:
 
 def _validate_address(address: Object, path: str, field_errors: FieldErrors) -> None:
     text = address.get("ip") or ""
-    common.validate_ip_address(text, f"{path}.ip", field_errors)
+    is_ordinary = validation_names.ordinary_ip_family(text)
+    if not is_ordinary:
+        common.validate_ip_address(text, f"{path}.ip", field_errors)
     if address.get("hostname"):
         common.validate_dns_label(address["hostname"], f"{path}.hostname", field_errors)
     if address.get("nodeName") is not None:
         common.validate_dns_subdomain(address["nodeName"], f"{path}.nodeName", field_errors)
-    validate_endpoint_ip(text, f"{path}.ip", field_errors)
+    if not is_ordinary:
+        validate_endpoint_ip(text, f"{path}.ip", field_errors)
 
 
 def _validate_port(port: Object, require_name: bool, path: str, field_errors: FieldErrors) -> None:

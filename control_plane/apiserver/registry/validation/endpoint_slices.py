@@ -5,7 +5,6 @@ Source: kubernetes/kubernetes pkg/apis/discovery/validation/validation.go.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -21,9 +20,6 @@ _MAX_ADDRESSES: Final = 100
 _MAX_PORTS: Final = 20_000
 _MAX_TOPOLOGY_LABELS: Final = 16
 _MAX_HINTS: Final = 8
-_OCTET: Final = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
-#: Canonical addresses outside the /8 networks that contain forbidden ranges. Parsing takes ten times as long.
-_ORDINARY_IPV4: Final = re.compile(rf"(?!(?:0|127|169|224)\.)(?:{_OCTET}\.){{3}}{_OCTET}")
 
 
 def validate_endpoint_slice(obj: Object) -> list[FieldError]:
@@ -85,7 +81,7 @@ def _validate_addresses(
     elif len(addresses) > _MAX_ADDRESSES:
         field_errors.append(errors.field_too_many(path, len(addresses), _MAX_ADDRESSES))
     for index, address in enumerate(addresses):
-        if address_type == "IPv4" and _ORDINARY_IPV4.fullmatch(address or ""):
+        if address_type and address_type == validation_names.ordinary_ip_family(address or ""):
             continue
         item_path = f"{path}[{index}]"
         if address_type == "FQDN":

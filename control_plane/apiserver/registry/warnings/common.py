@@ -72,8 +72,7 @@ def _is_fractional_quantity(amount: str) -> bool:
 
 def ip_warnings(text: str, path: str) -> Iterator[str]:
     """Warns about non-canonical IP addresses, which other software may parse differently."""
-    address = validation_names.parse_ip(text)
-    if address is None:
+    if validation_names.ordinary_ip_family(text) or (address := validation_names.parse_ip(text)) is None:
         return
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         address = address.ipv4_mapped

@@ -6,7 +6,6 @@ WarningsOnCreate and WarningsOnUpdate of pkg/registry/*/*/strategy.go.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 
 from control_plane.api import meta, quantity
@@ -16,7 +15,6 @@ from control_plane.apiserver.registry.warnings import common, key_pairs, pods
 Warnings = Callable[[Object, Object | None], list[str]]
 #: Responses have room for 4096 characters of warnings.
 _MAX_WARNINGS = 256
-_LEADING_ZERO = re.compile(r"\.0\d")
 _SLICE_CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
 _CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
 _CLASS_TEXT = 'deprecated since v1.8; use "storageClassName" attribute instead'
@@ -272,7 +270,7 @@ def endpoint_slice_warnings(obj: Object, old: Object | None) -> list[str]:
         warning
         for index, endpoint in enumerate(obj.get("endpoints") or ())
         for number, address in enumerate(endpoint.get("addresses") or ())
-        for warning in _ip_warnings(address, f"endpoints[{index}].addresses[{number}]")
+        for warning in common.ip_warnings(address, f"endpoints[{index}].addresses[{number}]")
     ]
 
 
@@ -302,13 +300,7 @@ def load_balancer_status_warnings(obj: Object, old: Object | None) -> list[str]:
 
 def _ip_list_warnings(items: list[Object] | None, path_format: str) -> Iterator[str]:
     for index, item in enumerate(items or ()):
-        yield from _ip_warnings(item.get("ip") or "", path_format.format(index))
-
-
-def _ip_warnings(address: str, path: str) -> Iterator[str]:
-    """Like ``common.ip_warnings``, but does not parse an IPv4 address that is plainly canonical."""
-    if ":" in address or address.startswith("0") or _LEADING_ZERO.search(address):
-        yield from common.ip_warnings(address, path)
+        yield from common.ip_warnings(item.get("ip") or "", path_format.format(index))
 
 
 def resource_quota_warnings(obj: Object, old: Object | None) -> list[str]:
