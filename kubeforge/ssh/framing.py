@@ -114,7 +114,8 @@ class Command:
         """Wait for the command to exit, after its output was read. Return its exit code and error output."""
         login_stderr, separator, command_stderr = self._stderr.read().partition(self._marker)
         code = self.channel.recv_exit_status()
-        self._stdin.close()
+        # Closing `_stdin` would give it a new buffer, which the garbage collector can close before the file.
+        self.channel.shutdown_write()
         self.channel.close()
         if not self._unframed_stream.saw_start_marker:
             message = (self._unframed_stream.login_output + login_stderr).decode(errors="replace").strip()

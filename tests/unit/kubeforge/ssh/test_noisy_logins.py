@@ -1,6 +1,7 @@
 """Machines whose login shell prints text, or whose sudo is slow, over a real SSH connection."""
 
 import errno
+import gc
 import hashlib
 import io
 import random
@@ -134,3 +135,21 @@ def test_a_timeout_after_the_login_is_an_ssh_failure(connect):
     with pytest.raises(ssh.Unreachable), connect()[1] as client:
         running = framing.Command(client, "cat", 0.2)
         running.stdout.read()
+
+
+def test_collecting_a_finished_command_prints_no_traceback(connect, monkeypatch):
+    unraisable = []
+    with connect()[1] as client:
+        gc.collect()
+        monkeypatch.setattr("sys.unraisablehook", unraisable.append)
+        gc.disable()
+        try:
+            running = framing.Command(client, "true", 30)
+            running.stdout.read()
+            gc.collect(0)  # A full collection finalizes what is created from here on first.
+            assert running.wait_for_exit() == (0, "")
+            del running
+            gc.collect()
+        finally:
+            gc.enable()
+    assert not unraisable
