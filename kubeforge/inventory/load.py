@@ -119,7 +119,7 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
     if clouds.is_cloud_provider(settings):
         inventory = _cloud_inventory(reader, path, settings, raw, resolve_host)
     else:
-        machines = tuple(reader.build_machine(name, resolve_host) for name in reader.roles_by_machine)
+        machines = reader.build_machines(resolve_host)
         inventory = model.Inventory(
             path=path, settings=settings, machines=machines, others=reader.other_hosts
         )
@@ -256,10 +256,7 @@ def _cloud_inventory(
     machines = tuple(
         reader.with_group_variables(machine) for machine in clouds.planned_machines(settings, outputs)
     )
-    external_machines = tuple(
-        hybrid.mark_outside_cloud(reader.build_machine(name, resolve_host))
-        for name in reader.roles_by_machine
-    )
+    external_machines = tuple(map(hybrid.mark_outside_cloud, reader.build_machines(resolve_host)))
     if reader.problems:
         return inventory
     inventory = msgspec.structs.replace(
@@ -516,7 +513,14 @@ class Reader:
             self.problems,
         )
 
+    def build_machines(self, resolve: Resolve) -> tuple[model.Machine, ...]:
+        machines = [self._machine_without_address(name) for name in self.roles_by_machine]
+        return self.locator.locate(machines, self.host_key_path, resolve)
+
     def build_machine(self, name: str, resolve: Resolve) -> model.Machine:
+        return self.locator.locate([self._machine_without_address(name)], self.host_key_path, resolve)[0]
+
+    def _machine_without_address(self, name: str) -> model.Machine:
         host_keys = self.host_key_path(name)
         variables = self._host_variables(name)
         self._reject_misspelled_variables(variables, host_keys)
@@ -544,11 +548,9 @@ class Reader:
             self.add_problem, merged_variables.pop("kubeforge_node_taints", None), host_keys
         )
         kubelet = self._decode_kubelet_settings(merged_variables, host_keys)
-        address, second_address = self.locator.locate(name, merged_variables, host_keys, resolve)
         return model.Machine(
             name=name,
-            address=address,
-            second=second_address,
+            address="",
             groups=self.roles_by_machine[name],
             variables=merged_variables,
             labels=labels,

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, fan_out
 from kubeforge.inventory import ansible_config, machine_addresses, members, model, ssh_config, this_computer
 from kubeforge.state import local as states
 
 CREATED_MACHINES_NEED_SSH = "machines that KubeForge creates are reached with ssh; remove this variable"
+_PARALLEL_LOOKUPS = 16
 Resolve = Callable[[str], str]
+_Problem = tuple[tuple[str, ...], str]
 
 
 class Locator:
@@ -32,22 +35,46 @@ class Locator:
         """The cluster's state, which has the address that a local machine was installed with."""
 
     def locate(
-        self, name: str, variables: dict[str, Any], host_keys: tuple[str, ...], resolve: Resolve
-    ) -> tuple[str, str]:
-        """Return a machine's addresses, and complete its connection `variables`."""
-        machine = model.Machine(name=name, address="", groups=(), variables=variables)
+        self, machines: Sequence[model.Machine], host_keys: Callable[[str], tuple[str, ...]], resolve: Resolve
+    ) -> tuple[model.Machine, ...]:
+        """Return the machines with their addresses and complete connection variables.
+
+        The lookups run in parallel, because each may start ssh or wait for DNS.
+        """
+        ask = functools.cache(ssh_config.query)
+        remote_machines = [machine for machine in machines if self.defaults and not machine.is_admin_host]
+        lookups = fan_out.outcomes(
+            lambda machine: _locate_remote(machine, host_keys(machine.name), resolve, ask),
+            remote_machines,
+            expected=Exception,
+            limit=_PARALLEL_LOOKUPS,
+            read_only=True,
+        )
+        results = {lookup.item.name: lookup.result() for lookup in lookups}
+        located_machines = []
+        for machine in machines:
+            if machine.name in results:
+                located, problems = results[machine.name]
+                for problem in problems:
+                    self._report(*problem)
+            else:
+                located = self._locate_without_ssh(machine, host_keys(machine.name), resolve)
+            located_machines.append(located)
+        return tuple(located_machines)
+
+    def _locate_without_ssh(
+        self, machine: model.Machine, host_keys: tuple[str, ...], resolve: Resolve
+    ) -> model.Machine:
+        name, variables = machine.name, dict(machine.variables)
         if machine.is_admin_host and self.are_machines_created:
             self._report((*host_keys, "ansible_connection"), CREATED_MACHINES_NEED_SSH)
         if self.defaults is None:
-            return machine_addresses.choose_addresses(self._report, name, variables, host_keys, resolve)
-        if machine.is_admin_host:
-            return self._locate_admin_host(name, variables, host_keys, resolve)
-        hostname = ssh_config.resolve_alias(name, variables, resolve)
-        addresses = machine_addresses.choose_addresses(
-            self._report, name, variables, host_keys, lambda alias: resolve(hostname)
-        )
-        variables |= ssh_config.configured_login(msgspec.structs.replace(machine, address=addresses[0]))
-        return addresses
+            first, second = machine_addresses.choose_addresses(
+                self._report, name, variables, host_keys, resolve
+            )
+        else:
+            first, second = self._locate_admin_host(name, variables, host_keys, resolve)
+        return msgspec.structs.replace(machine, address=first, second=second, variables=variables)
 
     def _locate_admin_host(
         self, name: str, variables: dict[str, Any], host_keys: tuple[str, ...], resolve: Resolve
@@ -73,6 +100,24 @@ class Locator:
             # A copy of the inventory must not install or reset another administrator's computer.
             self._report(keys, _describe_other_computer(name, addresses[0]))
         return addresses
+
+
+def _locate_remote(
+    machine: model.Machine, host_keys: tuple[str, ...], resolve: Resolve, ask: ssh_config.Query
+) -> tuple[model.Machine, list[_Problem]]:
+    problems: list[_Problem] = []
+    variables = dict(machine.variables)
+    hostname = ssh_config.resolve_alias(machine.name, variables, resolve, ask)
+    first, second = machine_addresses.choose_addresses(
+        lambda keys, text: problems.append((keys, text)),
+        machine.name,
+        variables,
+        host_keys,
+        lambda alias: resolve(hostname),
+    )
+    located = msgspec.structs.replace(machine, address=first, second=second, variables=variables)
+    login = ssh_config.configured_login(located, ask)
+    return msgspec.structs.replace(located, variables=variables | login), problems
 
 
 def _installed_address(state: states.ClusterState | None, name: str) -> str:

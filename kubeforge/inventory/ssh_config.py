@@ -21,6 +21,8 @@ from kubeforge.paths import expand_home
 _SYSTEM_DIRECTORY = Path("/etc/ssh")
 _QUERY_SECONDS = 30.0
 """`Match exec` may run any command."""
+Query = Callable[[tuple[str, ...], str], dict[str, str]]
+"""`query`, or a cache of it. Several of the functions here need the same answer."""
 
 
 def query(command: Sequence[str], host: str) -> dict[str, str]:
@@ -42,6 +44,10 @@ def query(command: Sequence[str], host: str) -> dict[str, str]:
         name, _, value = line.partition(" ")
         settings[name] = f"{settings[name]}\n{value}" if name in settings else value
     return settings
+
+
+def _command(machine: model.Machine) -> tuple[str, ...]:
+    return tuple(connection.ssh_command(machine))
 
 
 def _account() -> tuple[str, Path]:
@@ -75,12 +81,12 @@ def may_set(machine: model.Machine, *keywords: str) -> bool:
     return False
 
 
-def configured_user(machine: model.Machine) -> str:
+def configured_user(machine: model.Machine, ask: Query = query) -> str:
     """Return the user that ssh's configuration names for the machine, if any."""
     if not may_set(machine, "user"):
         return ""
-    command = connection.ssh_command(machine)
-    user = query(command, machine.ssh_host).get("user", "")
+    command = _command(machine)
+    user = ask(command, machine.ssh_host).get("user", "")
     own_name, file = _account()
     if user != own_name or user == "root":
         return user
@@ -94,49 +100,52 @@ def configured_user(machine: model.Machine) -> str:
         return query([*command, "-F", wrapper.name], machine.ssh_host).get("user", user)
 
 
-def resolve_alias(name: str, variables: dict[str, Any], resolve: Callable[[str], str]) -> str:
+def resolve_alias(
+    name: str, variables: dict[str, Any], resolve: Callable[[str], str], ask: Query = query
+) -> str:
     """Return the host name that ssh connects to for the inventory's host `name`.
 
     If ssh has settings for `name` and `variables` has no ansible_host, this sets it, so that they apply.
     """
     machine = model.Machine(name=name, address=name, groups=(), variables=variables)
-    if not variables.get("ansible_host") and _has_own_settings(machine):
-        if variables.get("kubeforge_address") and not _can_reach_by_name(machine, resolve):
+    if not variables.get("ansible_host") and _has_own_settings(machine, ask):
+        if variables.get("kubeforge_address") and not _can_reach_by_name(machine, resolve, ask):
             return name
         variables["ansible_host"] = name
     host = machine.ssh_host
     if _is_address(host) or not may_set(machine, "hostname"):
         return host
-    return query(connection.ssh_command(machine), host).get("hostname", host)
+    return ask(_command(machine), host).get("hostname", host)
 
 
-def configured_login(machine: model.Machine) -> dict[str, Any]:
+def configured_login(machine: model.Machine, ask: Query = query) -> dict[str, Any]:
     """Return the user and port that the inventory leaves to ssh's configuration, as host variables."""
     variables: dict[str, Any] = {}
-    if not machine.variables.get("ansible_user") and (user := configured_user(machine)) not in ("", "root"):
+    user = "" if machine.variables.get("ansible_user") else configured_user(machine, ask)
+    if user not in ("", "root"):
         variables["ansible_user"] = user
     if not machine.variables.get("ansible_port") and may_set(machine, "port"):
-        port = int(query(connection.ssh_command(machine), machine.ssh_host).get("port", "22"))
+        port = int(ask(_command(machine), machine.ssh_host).get("port", "22"))
         if port != 22:
             variables["ansible_port"] = port
     return variables
 
 
-def _has_own_settings(machine: model.Machine) -> bool:
+def _has_own_settings(machine: model.Machine, ask: Query) -> bool:
     """Return whether a block applies to the machine's name. Otherwise it is reached by its address."""
     if not may_set(machine, r"host(?!\s+\*\s*$)", "match", "hostname"):
         return False
-    command = connection.ssh_command(machine)
-    own, general = query(command, machine.name), query(command, "kubeforge.invalid")
+    command = _command(machine)
+    own, general = ask(command, machine.name), ask(command, "kubeforge.invalid")
     if own.get("hostname", machine.name).lower() != machine.name.lower():
         return True
     ignored = ("host", "hostname", "controlpath", "userknownhostsfile")  # These may contain the name.
     return any(own.get(key) != general.get(key) for key in own.keys() - ignored)
 
 
-def _can_reach_by_name(machine: model.Machine, resolve: Callable[[str], str]) -> bool:
+def _can_reach_by_name(machine: model.Machine, resolve: Callable[[str], str], ask: Query) -> bool:
     """Return whether ssh or its proxy may find the name. A pattern can match one that resolves nowhere."""
-    settings = query(connection.ssh_command(machine), machine.name)
+    settings = ask(_command(machine), machine.name)
     has_host_name = settings.get("hostname", machine.name).lower() != machine.name.lower()
     if has_host_name or "proxyjump" in settings or "proxycommand" in settings:
         return True

@@ -2,6 +2,7 @@
 
 import getpass
 import os
+import threading
 
 import pytest
 
@@ -135,3 +136,27 @@ def test_ansible_cfg_does_not_decide_host_keys_retries_or_shared_connections(rea
     )
     (machine,) = read("cp1", ansible=f"[ssh_connection]\n{key} = {arguments}\n").machines
     assert connection.ssh_arguments(machine)[:-2] == ["-C", "-o", proxy]
+
+
+def test_ssh_is_asked_in_parallel_and_once_for_each_question(read, tmp_path, monkeypatch):
+    (tmp_path / "included").write_text("Match host 192.0.2.2\nUser bo\nPort 2202\n")
+    read("cp1", ssh=f"Include {tmp_path}/included\nHost cp1\n{BLOCK}")
+    workers = "".join(f"w{number} ansible_host=192.0.2.{number}\n" for number in (2, 3))
+    arguments = f"ansible_ssh_extra_args=-F {tmp_path}/config"
+    (tmp_path / "hosts").write_text(f"[control_plane]\ncp1\n[workers]\n{workers}[all:vars]\n{arguments}\n")
+    questions, both_workers, query = [], threading.Barrier(2, timeout=30), ssh_config.query
+
+    def record(command, host):
+        questions.append((tuple(command), host))
+        if host.startswith("192.") and command.count("-F") == 1:
+            both_workers.wait()
+        return query(command, host)
+
+    monkeypatch.setattr(ssh_config, "query", record)
+    machines = load.load(tmp_path / "hosts", resolve=lambda name: name).machines
+    assert [(machine.name, machine.address, machine.ssh_user, machine.ssh_port) for machine in machines] == [
+        ("cp1", "192.0.2.7", "ana", 2200),
+        ("w2", "192.0.2.2", "bo", 2202),
+        ("w3", "192.0.2.3", "root", 22),
+    ]
+    assert len(questions) == len(set(questions))
