@@ -96,8 +96,9 @@ def plan_rollback(
 
     Raises: errors.StateError if some machines lack the older version.
     """
+    # If the last wave of a rollback was interrupted, all machines run the older version, but it is not done.
     versions = {
-        (machine, name): version
+        (machine, name): max(version, programs[name].reverted_version, key=software.parse_version)
         for machine, programs in running.items()
         for name, version in installed.upstream_versions(programs).items()
     }

@@ -10,8 +10,11 @@ import msgspec
 from kubeforge.config import upstream
 from kubeforge.stages.software import packages
 
+_UNDO_LOG = "/run/kubeforge-rollout"
 # After an interrupted run, the running process can differ from the unit file. The process counts.
+# The next run reverts a wave that has not passed its checks; see the collection's remote/undo.py.
 SCRIPT = rf"""
+[ -d {_UNDO_LOG} ] && $as grep -qs '"healthy": false' {_UNDO_LOG}/log.json && reverts=yes || reverts=
 for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
   [ -e /etc/systemd/system/$name.service ] || continue
   path=$(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/$name.service 2>/dev/null)
@@ -20,6 +23,8 @@ for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
     case $(readlink /proc/$pid/exe) in */$name) path=$(readlink /proc/$pid/exe) ;; esac
   esac
   [ -n "$path" ] && echo "program=$name $path"
+  [ -n "$reverts" ] && $as sed -n "s/^ExecStart=\([^ ]*\).*/reverted_program=$name \1/p" \
+    {_UNDO_LOG}/files/etc/systemd/system/$name.service 2>/dev/null
 done
 true
 """
@@ -30,11 +35,15 @@ _VERSION_LINE_PATTERN = re.compile(r"version-(etcd|containerd)=v?([0-9]{1,9}\.[0
 
 
 class Program(msgspec.Struct, frozen=True):
-    """What a unit runs. Our own services have no version here. Upstream's components have a `directory`."""
+    """What a unit runs. Our own services have no version here. Upstream's components have a `directory`.
+
+    `reverted_version` is what it runs again once the next run has reverted an interrupted wave.
+    """
 
     version: str = ""
     from_archive: bool = False
     directory: str = ""
+    reverted_version: str = ""
 
 
 def parse(lines: Iterable[str]) -> dict[str, Program]:
@@ -48,6 +57,10 @@ def parse(lines: Iterable[str]) -> dict[str, Program]:
             match = _PACKAGE_PATH_PATTERN.match(path)
             directory = match[0].rstrip("/") if match and name in upstream.COMPONENTS else ""
             programs[name] = Program(match[1], True, directory) if match else programs.get(name, Program())
+        elif line.startswith("reverted_program="):
+            name, _, path = line.removeprefix("reverted_program=").partition(" ")
+            if name in programs and (match := _PACKAGE_PATH_PATTERN.match(path)):
+                programs[name] = msgspec.structs.replace(programs[name], reverted_version=match[1])
     return programs
 
 

@@ -67,7 +67,9 @@ def plan_switch(
         for name in selection.components_on_machine(inventory, machine)
     }
     old_versions = {
-        key: programs[key[0]][key[1]].version for key in new_versions if key[1] in programs[key[0]]
+        key: _starting_version(programs[key[0]][key[1]], new_versions[key])
+        for key in new_versions
+        if key[1] in programs[key[0]]
     }
     changed_keys = [key for key in old_versions if old_versions[key] != new_versions[key]]
     if not changed_keys and (old_versions or not version):
@@ -128,6 +130,13 @@ def plan_switch(
         api_minors=tuple(sorted(pair for pair in api_minors if pair[0] != pair[1])),
         phases=_order_by_skew_policy(minor_changes),
     )
+
+
+def _starting_version(program: installed.Program, wanted: str) -> str:
+    """A downgrade in an interrupted wave does not count as done, because the run begins by reverting it."""
+    minor, reverted_minor = (software.parse_version(text)[:2] for text in (wanted, program.reverted_version))
+    is_undone = bool(wanted) and program.version == wanted and reverted_minor > minor
+    return program.reverted_version if is_undone else program.version
 
 
 def _is_upgrade(changes: Sequence[MinorChange]) -> bool:

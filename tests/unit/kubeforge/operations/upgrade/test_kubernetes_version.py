@@ -184,6 +184,20 @@ def test_versions_of_each_rollout(inventory, tmp_path, monkeypatch, clients, ser
     assert rollouts == expected
 
 
+@pytest.mark.parametrize(("reverted", "held_back"), [("1.34.3", [API] * 3), ("1.33.1", []), ("", [])])
+def test_clients_of_an_interrupted_wave_are_downgraded_again_before_the_api_servers(
+    inventory, reverted, held_back
+):
+    """The run begins by reverting that wave, which gives the machine its newer clients back."""
+    cluster = inventory("1.33.4")
+    programs = running(cluster, "1.33.4", "1.34.3")
+    programs["cp3"] |= installed.parse(
+        [f"program={binary('kubelet', '1.33.4')}", f"reverted_program={binary('kubelet', reverted)}"]
+    )
+    changes = kubernetes_version.second_rollout(cluster, plan(cluster, programs))
+    assert [change.component for change in changes] == held_back
+
+
 def test_rollback_keeps_the_backups_from_before_the_upgrades(inventory, tmp_path, monkeypatch):
     state, days = states.ClusterState(tmp_path / "state"), iter(range(2, 9))
     monkeypatch.setattr(upgrade.datastore, "save", lambda inventory, state, file, step: file.touch())
@@ -259,6 +273,17 @@ def test_rollback_reverts_the_more_recent_of_two_upgrades_and_never_goes_forward
     assert plan_rollback(cluster, running(cluster, "1.34.3"), kept, former="1.33.4")
     assert plan_rollback(cluster, running(cluster, "1.34.3"), kept, former="1.34.3") is None
     assert plan_rollback(cluster, running(cluster, "1.33.4"), kept) is None
+
+
+def test_rollback_that_was_interrupted_at_the_last_api_server_is_finished(inventory):
+    """Otherwise, running it again would roll back KubeForge itself."""
+    cluster = inventory("1.34.3")
+    programs = running(cluster, "1.33.4")
+    programs["cp1"] |= installed.parse(
+        [f"program={binary(API, '1.33.4')}", f"reverted_program={binary(API, '1.34.3')}"]
+    )
+    rollback = plan_rollback(cluster, programs, ("1.33.4", "1.34.3"), former="1.33.4")
+    assert rollback and (rollback.now, rollback.to) == ("1.34.3", "1.33.4")
 
 
 def test_rollback_is_refused_if_a_machine_joined_after_the_upgrade(inventory):
