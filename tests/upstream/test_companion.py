@@ -44,11 +44,12 @@ def cluster(request, tmp_path_factory):
         shared_flags = (
             f"--kubeconfig={cluster.server.kubeconfig('system:kube-controller-manager', '')}",
             "--use-service-account-credentials=true",
+            "--bind-address=127.0.0.1",
+            f"--secure-port={free_port()}",
         )
         manager = (
             request.param / "kube-controller-manager",
             *shared_flags,
-            "--secure-port=0",
             "--controllers=csrsigning,persistentvolume-binder",
             f"--cluster-signing-cert-file={pki.ca_file}",
             f"--cluster-signing-key-file={pki.ca_key_file}",
@@ -100,6 +101,33 @@ def test_csrs_of_nodes_are_approved_and_signed(cluster, signer, subject, usage):
     with cluster.server.client("system:node:cp1", "system:nodes") as node:
         assert node.post(_CSRS, json={"metadata": {"name": signer}, "spec": spec}).status_code == 201
     eventually(lambda: cluster.get(f"{_CSRS}/{signer}")["status"].get("certificate"), "the certificate")
+
+
+def test_companion_of_a_standby_with_the_leaders_host_name_waits(cluster, tmp_path):
+    """Machines that were cloned from one image have the same host name, as these processes do."""
+    lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager"
+    eventually(lambda: cluster.get("/apis/networking.k8s.io/v1/ingressclasses")["items"], "the leader")
+    port, log = free_port(), tmp_path / "companion.log"
+    flags = (
+        f"--kubeconfig={cluster.server.kubeconfig('system:kube-controller-manager', '')}",
+        "--bind-address=127.0.0.1",
+        f"--secure-port={port}",
+    )
+    manager = (f"{cluster.inventory.settings.upstream.path}/kube-controller-manager", *flags)
+    companion = (
+        *(sys.executable, "-m", "control_plane.controller_manager.companion", *flags),
+        f"--healthz-bind-address=127.0.0.1:{free_port()}",
+    )
+    with running_process(manager, tmp_path / "manager.log"), running_process(companion, log):
+        eventually(
+            lambda: httpx.get(f"https://127.0.0.1:{port}/healthz", verify=False, trust_env=False).is_success,
+            "the standby",
+            passing=(httpx.TransportError,),
+        )
+        eventually(lambda: "waiting until this machine holds" in log.read_text(), "the companion")
+        renew_times = set()
+        eventually(lambda: renew_times.add(cluster.get(lease)["spec"]["renewTime"]) or len(renew_times) > 4)
+        assert "waiting until this machine holds" in log.read_text().splitlines()[-1]
 
 
 def test_backup_metrics_are_served(cluster):

@@ -17,7 +17,7 @@ from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.controller_manager import controllers
 from control_plane.controller_manager.app import run_controllers
-from control_plane.controller_manager.companion.following import LeaderFollower
+from control_plane.controller_manager.companion.following import LeaderFollower, LocalManager
 from control_plane.controller_manager.context import Options
 from control_plane.controller_manager.options import selected_controllers
 from control_plane.lib.clock import RealClock
@@ -37,12 +37,14 @@ CONTROLLERS: Final = (
 )
 #: These have the same values as for the controller manager.
 _SHARED_FLAGS: Final = (
+    "bind-address",
     "controllers",
     "gateway",
     "kubeconfig",
     "leader-elect",
     "leader-elect-resource-name",
     "leader-elect-resource-namespace",
+    "secure-port",
     "use-service-account-credentials",
 )
 FLAG_SET = FlagSet(
@@ -63,14 +65,19 @@ def enabled_controllers(values: Values) -> tuple[str, ...]:
     return tuple(name for name in CONTROLLERS if controllers.is_enabled(name, selection))
 
 
-async def _run_while_leading(values: Values, client: Client) -> None:
+async def _run_while_leading(values: Values, client: Client, manager: LocalManager) -> None:
     """Raises: UsageError once this machine no longer leads. systemd then starts a standby."""
     options = Options(
         gateway=values.get_string("gateway"),
         use_service_account_credentials=values.get_bool("use-service-account-credentials"),
     )
     name, namespace = (values.get_string(f"leader-elect-resource-{part}") for part in ("name", "namespace"))
-    follower = LeaderFollower(lambda: client.get(LEASES, name, namespace), socket.gethostname(), RealClock())
+    follower = LeaderFollower(
+        lambda: client.get(LEASES, name, namespace),
+        socket.gethostname(),
+        RealClock(),
+        manager.runs_controllers,
+    )
     if values.get_bool("leader-elect"):
         log.info("waiting until this machine holds the Lease %s/%s", namespace, name)
         await follower.wait_for_leadership()
@@ -92,9 +99,13 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         host, _, port = values.get_string("healthz-bind-address").rpartition(":")
         await health.start(host, int(port), None)
         app.notify("READY=1")
+        manager = LocalManager(values.get_string("bind-address"), values.get_int("secure-port"))
         try:
-            await app.run_until_stopped(stop, ("controllers", lambda: _run_while_leading(values, client)))
+            await app.run_until_stopped(
+                stop, ("controllers", lambda: _run_while_leading(values, client, manager))
+            )
         finally:
+            manager.close()
             await health.stop()
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import collections
 from collections.abc import Iterator, Mapping
 
 import msgspec
 
 from kubeforge.config import kubelets, network_plugins
-from kubeforge.inventory import members, model, upstream
+from kubeforge.inventory import members, model
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.preflight import (
     cidr_overlaps,
@@ -132,24 +131,7 @@ def _errors_and_warnings(
         for text in pod_requirements.mtu_problems(inventory, machine, machine_facts):
             (notes if keeps_mtu else errors).append(f"{machine.name}: {text}")
         notes += [f"{machine.name}: {text}" for text in _system_warnings(machine, machine_facts)]
-    notes += _shared_host_names(inventory, facts_by_name)
     return errors, notes
-
-
-def _shared_host_names(inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]) -> list[str]:
-    """Upstream's controller manager has only its host name in its Lease, which our companion follows."""
-    if not upstream.uses_upstream(inventory, "kube-controller-manager"):
-        return []
-    machines_by_host_name = collections.defaultdict(list)
-    for machine in inventory.control_plane:
-        if (found := facts_by_name.get(machine.name)) and found.hostname:
-            machines_by_host_name[found.hostname].append(machine.name)
-    return [
-        f"{', '.join(names)} have the same host name, so companion-controllers cannot tell which of them "
-        "leads; change it with: hostnamectl set-hostname NAME"
-        for names in machines_by_host_name.values()
-        if len(names) > 1
-    ]
 
 
 def _system_warnings(machine: model.Machine, machine_facts: facts.Facts) -> Iterator[str]:

@@ -45,12 +45,14 @@ __kube_controller_manager_own_controllers: >-
      ~ ('' if kube_controller_manager_clean_up_legacy_tokens or 'legacy-service' in __kube_controller_manager_all_flags.controllers
         else ',-legacy-serviceaccount-token-cleaner-controller') }}
 __kube_controller_manager_companion_flags:
+  - bind-address
   - controllers
   - gateway
   - kubeconfig
   - leader-elect
   - leader-elect-resource-name
   - leader-elect-resource-namespace
+  - secure-port
   - use-service-account-credentials
   - v
 # It starts and stops with upstream's binary, so that it never runs next to our controller manager during a switch.

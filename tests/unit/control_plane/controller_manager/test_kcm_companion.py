@@ -1,6 +1,7 @@
 """The companion runs its controllers only while this machine's controller manager leads."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
@@ -59,6 +60,31 @@ async def test_companion_stops_before_another_machine_can_lead(change, seconds):
     assert not await lease.finishes_within(60, follower.wait_for_loss())
     vars(lease).update(change)
     assert await lease.finishes_within(seconds, follower.wait_for_loss())
+
+
+@pytest.mark.parametrize(
+    ("holder", "runs_controllers", "leads"),
+    [
+        ("cp1_other", False, False),
+        ("renamed_id", True, True),
+        ("cp1_id", None, True),
+        ("cp2_id", None, False),
+    ],
+)
+async def test_local_controller_manager_decides_rather_than_the_host_name(holder, runs_controllers, leads):
+    lease = Lease(holder)
+    follower = LeaderFollower(lease.read, "cp1", lease.clock, mock.AsyncMock(return_value=runs_controllers))
+    assert await lease.finishes_within(30, follower.wait_for_leadership()) == leads
+
+
+async def test_companion_stops_when_the_holder_changes_before_its_manager_has_noticed():
+    lease, runs_controllers = Lease("cp1_id"), mock.AsyncMock(return_value=True)
+    follower = LeaderFollower(lease.read, "cp1", lease.clock, runs_controllers)
+    assert await lease.finishes_within(4, follower.wait_for_leadership())
+    runs_controllers.side_effect = [TimeoutError, ConnectionResetError, *[True] * 10]
+    assert not await lease.finishes_within(5, follower.wait_for_loss())
+    lease.holder = "cp1_other"
+    assert await lease.finishes_within(1, follower.wait_for_loss())
 
 
 def test_controllers_flag_turns_off_controllers_of_the_companion():
