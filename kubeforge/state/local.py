@@ -113,6 +113,11 @@ class ClusterState:
         return self.root / "pools.json"
 
     @property
+    def stale_nodes_file(self) -> Path:
+        """The Nodes of former machines that could not be deleted, because the API was unavailable."""
+        return self.root / "stale-nodes.json"
+
+    @property
     def applied_inventory_hash_file(self) -> Path:
         """The hash of the inventory that `kubeforge watch` last applied."""
         return self.root / "watched"

@@ -9,7 +9,6 @@ Source: kubectl drain's rules.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
 
 from control_plane.api import errors as api_errors
@@ -19,7 +18,7 @@ from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS
 from control_plane.client import rest
 from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import hybrid, members, model
-from kubeforge.stages.builtin_objects import eviction
+from kubeforge.stages.builtin_objects import eviction, stale_nodes
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -66,7 +65,7 @@ def drain_nodes(
 
 
 def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
-    """Delete the Node objects of machines that are gone."""
+    """Delete the Node objects of machines that are gone. If the API fails, `up` deletes them later."""
 
     async def delete(api: rest.Client) -> None:
         for name in names:
@@ -77,9 +76,10 @@ def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
                     raise
 
     if names and state.super_admin_kubeconfig.exists():
-        # In a cloud, the cloud-controller-manager deletes the Nodes a little later.
-        with contextlib.suppress(api_session.ApiError):
+        try:
             api_session.run(state, delete, repeatable=True)
+        except api_session.ApiError:
+            stale_nodes.record(state, names)
 
 
 class Drainer:

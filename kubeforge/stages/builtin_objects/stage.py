@@ -35,6 +35,7 @@ from kubeforge.stages.builtin_objects import (
     pruning,
     revocation_record,
     snapshot_crds,
+    stale_nodes,
 )
 from kubeforge.stages.builtin_objects.gateway_api import crds as gateway_api
 from kubeforge.state import local as states
@@ -235,6 +236,8 @@ async def _apply_objects(
     changes: list[Change] = []
     if await revocation_record.synchronize(api, state, dry_run=dry_run):
         changes.append(Change(name=revocation_record.DISPLAY_NAME, action="update"))
+    for name in await stale_nodes.delete_recorded(api, state, dry_run=dry_run):
+        changes.append(Change(name=f"Node {name}", action="delete"))
     if token and not dry_run:
         # An aborted run's token would be valid for any node once the record no longer lists it.
         await delete_bootstrap_tokens(api, keep=values["nodes_by_token"])

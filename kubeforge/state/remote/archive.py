@@ -21,12 +21,14 @@ from kubeforge import errors
 from kubeforge.state import encryption
 from kubeforge.state import local as states
 
+_STALE_NODES = "stale-nodes.json"
 _SHARED_PATTERNS = (
     "adoption.json",
     "cluster.json",
     "members.json",
     "migration.json",
     "pools.json",
+    _STALE_NODES,
     "verify-kubelets",
     "pki/**",
     "files/**",
@@ -118,8 +120,13 @@ def content_digest(content: Files) -> str:
 
 
 def irreplaceable_files(content: Files) -> dict[str, bytes]:
-    """Return the irreplaceable files, which are all but the machines' certificates."""
-    return {name: data for name, data in content.items() if not name.startswith("files/")}
+    """Return all files but the machines' certificates and the list of stale Nodes.
+
+    `up` deletes that list after it has published the state, which must not make the copies diverge.
+    """
+    return {
+        name: data for name, data in content.items() if not name.startswith("files/") and name != _STALE_NODES
+    }
 
 
 def pack_archive(content: Files, passphrase: str) -> bytes:
