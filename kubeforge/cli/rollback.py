@@ -63,16 +63,14 @@ def rollback(
         target_release = rollouts.plan_rollback(
             connected_inventory, facts_by_name, identity.cluster_fingerprint(state)
         )
+        rollouts.refuse_unsupported_settings(connected_inventory, state, target_release)
         common.console.print(
             f"Rollback from {target_release.now} to {target_release.to}, in this order:", soft_wrap=True
         )
         for line in waves.describe_waves(target_release.waves):
             common.console.print(f"  {line}", soft_wrap=True)
         common.console.print(
-            (
-                "Settings return to their values before the upgrade. Objects, volumes and keys are not "
-                "changed."
-            ),
+            "Settings return to their values before the upgrade. Your objects and volumes are not changed.",
             soft_wrap=True,
         )
         common.print_lines(rollouts.describe_dropped_data(connected_inventory, state, target_release))
@@ -81,7 +79,13 @@ def rollback(
         view = common.create_reporter()
         try:
             view.stage_started("rollback")
-            rollouts.run(connected_inventory, state, target_release, view.step)
+            rollouts.run(
+                connected_inventory,
+                state,
+                target_release,
+                view.step,
+                lambda: active_session.publish(cluster_inventory.settings.name, new=False),
+            )
         finally:
             view.close()
     common.console.print(

@@ -13,7 +13,9 @@ from pathlib import Path
 
 import pytest
 import yaml
+from cryptography import x509
 
+from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load
 from kubeforge.operations.membership import credentials
 from kubeforge.stages.bundle import release
@@ -197,3 +199,15 @@ def test_rollback_causes_no_disruption(cluster: Cluster, old_release: str) -> No
     worker = cluster.get("pod", "db-0", namespace=NAMESPACE)["spec"]["nodeName"]
     numbers = cluster.on(worker, "cat", "/var/lib/data/log").split()
     assert numbers == [str(number) for number in range(1, len(numbers) + 1)]
+
+
+def test_worker_renews_its_certificates_after_the_rollback(cluster: Cluster, commit: str) -> None:
+    read_proxy = ("cat", "/etc/kubernetes/kube-proxy.conf")
+    before = cluster.on("w1", *read_proxy)
+    pair = certificate_files.client_pair_from_kubeconfig(before)
+    assert pair
+    assert x509.load_pem_x509_certificate(pair.certificate).subject.rfc4514_string() == "CN=system:kube-proxy"
+    if commit == NEWEST:  # The program has moved since the first releases.
+        renew = "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal"
+        cluster.on("w1", f"{renew} --renew-before={400 * 86400}", seconds=180)
+        assert cluster.on("w1", *read_proxy) != before

@@ -163,6 +163,11 @@ def _renew_kubelet_certificates(machine: Machine, match: re.Match[str], stdin: b
     machine.systemctl("restart", "kubelet")
 
 
+def _replace_kubeconfig(machine: Machine, match: re.Match[str], stdin: bytes) -> None:
+    if machine.read(path := f"etc/kubernetes/{match[1]}"):
+        machine.write(path, stdin.decode())
+
+
 def _restart(machine: Machine, match: re.Match[str], stdin: bytes) -> str:
     machine.systemctl("try-restart", match[1])
     return "restarted\n" if "echo restarted" in match.string else ""
@@ -180,6 +185,7 @@ _READS: dict[str, Callable[[Machine, re.Match[str]], str]] = {
 }
 _WRITES: dict[str, Callable[[Machine, re.Match[str], bytes], str | None]] = {
     rf"mv /{_ARCHIVES}/.new (\S+)": _publish_state,
+    r"mv \.kube-proxy\.conf\.new (\S+)": _replace_kubeconfig,
     "certificate_renewal.kubelet": _renew_kubelet_certificates,
     r"systemctl (?:try-)?restart (?:--no-block )?([\w-]+)": _restart,
 }

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgspec
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import api_usage, draining, rollout, upgrade
+from kubeforge.operations.upgrade import api_usage, draining, older_credentials, rollout, upgrade
 from kubeforge.operations.upgrade.waves import Wave, plan_waves
 from kubeforge.stages.bundle import release
 from kubeforge.stages.converge import stage as converge
@@ -26,6 +26,10 @@ class Rollback(msgspec.Struct, frozen=True, kw_only=True):
     now: str
     to: str
     waves: tuple[Wave, ...]
+
+    @property
+    def machines(self) -> list[str]:
+        return [name for wave in self.waves for name in wave.machines]
 
 
 def plan_rollback(
@@ -66,6 +70,17 @@ def plan_rollback(
     return Rollback(now=current_release or "an unfinished upgrade", to=targets[0], waves=waves)
 
 
+def refuse_unsupported_settings(
+    inventory: model.Inventory, state: states.ClusterState, rollback: Rollback
+) -> None:
+    """Raises: errors.StateError if the previous release would break what a newer setting has set up."""
+    if older_credentials.are_needed_by(rollback.to):
+        is_complete = len(rollback.machines) == len(inventory.machines)
+        older_credentials.refuse_confined_gateway(
+            inventory, state, rollback.to, is_upgrade_complete=is_complete
+        )
+
+
 def describe_dropped_data(
     inventory: model.Inventory, state: states.ClusterState, rollback: Rollback
 ) -> list[str]:
@@ -75,12 +90,17 @@ def describe_dropped_data(
 
 
 def run(
-    inventory: model.Inventory, state: states.ClusterState, rollback: Rollback, progress: rollout.Progress
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    rollback: Rollback,
+    progress: rollout.Progress,
+    publish_state: Callable[[], object] = lambda: None,
 ) -> None:
     """Roll back one wave at a time. After a failure, the next run continues with the rest.
 
-    Raises: errors.ConvergeError, errors.VerifyError.
+    Raises: errors.ConvergeError, errors.VerifyError, errors.StateError.
     """
+    changes_credentials = older_credentials.are_needed_by(rollback.to)
 
     def run_playbook(name: str, *arguments: str) -> None:
         converge.play(
@@ -88,13 +108,20 @@ def run(
         )
 
     def roll_back_wave(wave: Wave) -> None:
+        if changes_credentials:
+            older_credentials.send_proxy_certificates(inventory, state, wave.machines)
         run_playbook(wave.machines[0], *upgrade.ansible_limit_arguments(wave))
 
     # Report blockers before anything is changed.
     run_playbook("check", "--check", "--limit", "control_plane")
+    if changes_credentials:
+        older_credentials.issue_proxy_certificates(inventory, state, rollback.machines)
+        publish_state()  # Otherwise, an upgrade from another admin host would not revoke them.
     # A rollback is the way out of a broken release, so a single service must not block it.
     checks = rollout.Checks(inventory=inventory, strict=False, command="kubeforge rollback")
     rollout.run(
         state, rollback.waves, roll_back_wave, progress, f"the rollback to {rollback.to}", checks=checks
     )
     draining.uncordon_drained_nodes(state)  # a failed upgrade may have left nodes drained
+    if changes_credentials:
+        older_credentials.admit_all_gateways(inventory, state)

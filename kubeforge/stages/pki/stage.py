@@ -10,6 +10,7 @@ import datetime
 import functools
 import re
 import secrets
+from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
@@ -26,6 +27,7 @@ from kubeforge.state import revocations
 
 _TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
 _SHARED_PROXY_SUBJECT = certificates.Subject(common_name=node_credentials.PROXY_USER)
+PROXY_KUBECONFIG = "kube-proxy.conf"
 ADMIN_HOST = ""
 """The value of `Change.machine` for files on the admin host."""
 
@@ -113,6 +115,23 @@ def issue_admin_kubeconfigs(
     ca = reconciler.ensure_ca("ca")
     for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
         reconciler.ensure_kubeconfig(state.root, ADMIN_HOST, config, ca)
+
+
+def issue_shared_proxy_certificates(
+    inventory: model.Inventory, state: states.ClusterState, names: Collection[str], now: datetime.datetime
+) -> None:
+    """Give kube-proxy on the nodes `names` a certificate that names no node, as releases before 0.6 did.
+
+    Raises: errors.StateError when the CA is damaged.
+    """
+    reconciler = _PkiReconciler(inventory, state, now, dry_run=True, joining=frozenset())
+    ca = reconciler.ensure_ca("ca")
+    for tree in (state.machines_dir / name for name in names):
+        for stored in certificate_files.find_certificates(tree):
+            if stored.path == PROXY_KUBECONFIG:
+                pair = reconciler.issue_certificate(_SHARED_PROXY_SUBJECT, ca)
+                for path, data in certificate_files.replacement_files(tree, stored, pair).items():
+                    states.write_atomic(tree / path, data)
 
 
 def are_admin_kubeconfigs_due(
@@ -351,7 +370,7 @@ class _PkiReconciler:
             if reason:
                 self._record_change(machine.name, f"pki/{leaf.path}.crt", _action_for_reason(reason), reason)
                 if not self.dry_run:
-                    issued_pair = self._issue_certificate(leaf.subject, cas[leaf.ca], renews=self_renews)
+                    issued_pair = self.issue_certificate(leaf.subject, cas[leaf.ca], renews=self_renews)
                     states.write_atomic(key, issued_pair.key)
                     states.write_atomic(
                         certificate, issued_pair.certificate + (link if leaf.is_asked_by_all else b"")
@@ -383,7 +402,7 @@ class _PkiReconciler:
                 if not self.dry_run:
                     path.unlink()
 
-    def _issue_certificate(
+    def issue_certificate(
         self, subject: certificates.Subject, ca: certificates.CertificateAuthority, *, renews: bool = True
     ) -> certificates.Pair:
         lifetime = self.pki_settings.leaf_lifetime if renews else self.pki_settings.ca_lifetime
@@ -450,7 +469,7 @@ class _PkiReconciler:
         if self.dry_run:
             return
         if reason:
-            pair = self._issue_certificate(config.subject, ca)
+            pair = self.issue_certificate(config.subject, ca)
         states.write_atomic(path, render(pair, ca))
 
     def _render_kubeconfig(

@@ -55,6 +55,13 @@ def test_rollback_restores_release_files_and_keeps_third_party_files(machine_roo
     assert read(machine_root, "/etc/systemd/system/theirs.service") == "changed by them"
 
 
+def test_rollback_does_not_wait_for_a_gateway_without_credentials(machine_root: str) -> None:
+    units = ["kubelet", "gateway", "gateway-haproxy"]
+    assert rollback.units_that_can_start(units, machine_root) == ["kubelet"]
+    write(machine_root, "/etc/kubernetes/gateway.conf", "")
+    assert rollback.units_that_can_start(units, machine_root) == units
+
+
 def test_interrupted_upgrade_keeps_original_saved_release_files(machine_root: str) -> None:
     releases.save_release("1", machine_root)
     write(machine_root, UNIT, f"{SIGNED}half new")

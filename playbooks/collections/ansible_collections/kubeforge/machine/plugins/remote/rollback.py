@@ -30,6 +30,7 @@ UNITS = "/etc/systemd/system/"
 API_SERVER = f"{UNITS}kube-apiserver.service"
 ENCRYPTION = "--encryption-provider-config="
 EMBEDDED = "--datastore=sqlite"
+GATEWAY_KUBECONFIG = "/etc/kubernetes/gateway.conf"
 
 
 def differs_from_saved_copy(path: str, kept: str) -> bool:
@@ -115,6 +116,12 @@ def remove_newer_release_files(paths: list[str]) -> None:
         os.unlink(path)
 
 
+def units_that_can_start(names: list[str], top: str = "") -> list[str]:
+    """Leave out the gateway if it has no credentials, because `gateway.node_selector` excluded the node."""
+    has_gateway = os.path.exists(f"{top}{GATEWAY_KUBECONFIG}")
+    return [name for name in names if has_gateway or name not in ("gateway", "gateway-haproxy")]
+
+
 def restart_unit_if_changed(name: str) -> None:
     """Restart a unit if its files changed, and wait for it if others depend on it."""
     unit.run(
@@ -155,7 +162,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         systemd.systemctl("daemon-reload")
         units = [
             unit_name
-            for unit_name in params["units"]
+            for unit_name in units_that_can_start(params["units"])
             if systemd.show(unit_name).get("LoadState") != "not-found"
         ]
         for unit_name in units:
