@@ -10,6 +10,7 @@ import pytest
 
 from control_plane.api import certificate_names
 from control_plane.api.node_storage import DRIVER
+from control_plane.lib.gateway import ingress
 from kubeforge import errors
 from kubeforge.operations import users
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -24,6 +25,7 @@ _CSRS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _PVCS = "/api/v1/namespaces/default/persistentvolumeclaims"
 _SNAPSHOTS = "/apis/snapshot.storage.k8s.io/v1"
 _GATEWAY_API = "/apis/gateway.networking.k8s.io/v1"
+_INGRESS_CLASS = f"/apis/networking.k8s.io/v1/ingressclasses/{ingress.CLASS}"
 _ADDRESS = "192.0.2.11"
 _METRICS_PORT = free_port()
 
@@ -106,7 +108,7 @@ def test_csrs_of_nodes_are_approved_and_signed(cluster, signer, subject, usage):
 def test_companion_of_a_standby_with_the_leaders_host_name_waits(cluster, tmp_path):
     """Machines that were cloned from one image have the same host name, as these processes do."""
     lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager"
-    eventually(lambda: cluster.get("/apis/networking.k8s.io/v1/ingressclasses")["items"], "the leader")
+    eventually(lambda: cluster.get(_INGRESS_CLASS), "the leader")
     port, log = free_port(), tmp_path / "companion.log"
     flags = (
         f"--kubeconfig={cluster.server.kubeconfig('system:kube-controller-manager', '')}",
@@ -143,7 +145,7 @@ def test_backup_metrics_are_served(cluster):
 
 def test_ingresses_and_gateways_get_their_status(cluster):
     ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses"
-    (ingress_class,) = eventually(lambda: cluster.get("/apis/networking.k8s.io/v1/ingressclasses")["items"])
+    ingress_class = eventually(lambda: cluster.get(_INGRESS_CLASS))
     backend = {"service": {"name": "web", "port": {"number": 80}}}
     spec = {"ingressClassName": ingress_class["metadata"]["name"], "defaultBackend": backend}
     cluster.create(ingresses, {"metadata": {"name": "web"}, "spec": spec})
