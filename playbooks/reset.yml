@@ -104,6 +104,7 @@
           - /etc/kubeforge
           - /run/kubeforge-rollout*
           - /run/kubeforge-vip.*
+          - /opt/cni/bin/kubeforge-ipam
           - /opt/kubeforge
           - /var/lib/kubelet
           # In a directory that the administrator chose, only KubeForge's volumes are deleted.

@@ -112,6 +112,25 @@ def test_network_policy_isolates_new_pod_from_startup(cluster: Cluster, namespac
             )
 
 
+def test_pod_waits_with_an_event_while_kube_network_is_down(cluster: Cluster, namespace: str) -> None:
+    cluster.apply(network_policy("others", app_selector("other")), namespace=namespace)
+    eventually(lambda: "known-pods" in cluster.on("w1", "ls /run/kube-network"), what="an enforced policy")
+    cluster.on("w1", "systemctl stop kube-network")
+    try:
+        cluster.apply(idle_pod("late", nodeName="w1"), namespace=namespace)
+        eventually(
+            lambda: "kube-network is not running" in cluster.kubectl("-n", namespace, "get", "events"),
+            what="an Event that names the cause",
+        )
+        assert cluster.get("pod", "late", namespace=namespace)["status"]["phase"] == "Pending"
+        cluster.wait("node/w1", condition="condition=Ready", seconds=1)
+    finally:
+        cluster.on("w1", "systemctl start kube-network")
+    cluster.wait("pod/late", condition="condition=Ready", namespace=namespace, seconds=120)
+    lookup = ("nslookup", "-type=a", "kubernetes.default.svc.cluster.local.")
+    assert "Name:" in cluster.kubectl("-n", namespace, "exec", "late", "--", *lookup)
+
+
 def test_pod_with_host_port_53_leaves_cluster_dns_alone(cluster: Cluster, namespace: str) -> None:
     blocker = idle_pod("blocker", nodeName="cp1")
     blocker["spec"]["containers"][0]["ports"] = [{"containerPort": 53, "hostPort": 53, "protocol": "UDP"}]

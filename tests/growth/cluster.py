@@ -138,7 +138,9 @@ def _commands(server: ApiServer, directory: Path) -> dict[str, list[str]]:
         "scheduler": module("scheduler", *alone),
         "kubelet": node.Kubelet(implementations.our_implementation(), server, directory)._command[:-1],
         "kube-proxy": module("node.kube_proxy", here, pods, "--conntrack-max-per-core=0"),
-        "kube-network": module("node.network", here, pods, "--cni-conf-dir=/run/cni", "--mtu=1400"),
+        "kube-network": module(
+            "node.network", here, pods, "--cni-conf-dir=/run/cni", "--cni-bin-dir=/run/cni", "--mtu=1400"
+        ),
         "cluster-dns": module(
             "services.cluster_dns", here, pods, f"--bind-address={NODE_IP}", "--upstream-servers=127.0.0.9"
         ),

@@ -29,9 +29,9 @@ from control_plane.node.network import (
     vrrp,
     wireguard,
 )
-from control_plane.node.network.agent import NetworkAgent, Settings, clean_up_node_network
+from control_plane.node.network.agent import CONFIG_NAME, NetworkAgent, Settings, clean_up_node_network
 from control_plane.node.network.host_ports import HostPorts
-from control_plane.node.network.policy import families
+from control_plane.node.network.policy import families, gate
 from control_plane.node.network.policy.enforcer import Enforcer
 
 log = logging.getLogger(__name__)
@@ -61,6 +61,18 @@ FLAG_SET = FlagSet(
         ),
         Flag(
             "cni-conf-dir", "string", "/etc/cni/net.d", "directory to which the CNI configuration is written"
+        ),
+        Flag(
+            "known-pods-file",
+            "string",
+            gate.PODS_FILE,
+            "file with the pods that may start under NetworkPolicies",
+        ),
+        Flag(
+            "runtime-configs",
+            "strings",
+            gate.RUNTIME_CONFIGS,
+            "glob patterns of the container runtime's configuration, to check that it uses --cni-bin-dir",
         ),
         Flag(
             "load-balancer-addresses",
@@ -189,11 +201,18 @@ def validate(values: Values) -> None:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
+    pod_gate = gate.Gate(
+        Path(values.get_string("known-pods-file")),
+        Path(values.get_string("cni-bin-dir")),
+        Path(values.get_string("cni-conf-dir"), CONFIG_NAME),
+        values.get_string_list("runtime-configs"),
+    )
     if values.get_bool("cleanup"):
         try:
             await keepalived.stop(keepalived.CONFIG_DIRECTORY)
             await bgp_speaker.stop(bgp_speaker.CONFIG_DIRECTORY)
             await clean_up_node_network(values.get_string("cni-conf-dir"), values.get_string("cni-cache-dir"))
+            pod_gate.remove()
         except (subprocesses.CommandError, OSError) as error:
             raise UsageError(f"not everything could be removed: {error}") from error
         return
@@ -234,6 +253,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 in_force=may_start_pods,
                 sandboxes=sandboxes,
                 recorder=recorder,
+                gate=pod_gate,
                 families=tuple(dict.fromkeys(map(families.family_of, settings.cluster_cidrs))),
             )
             agent = NetworkAgent(
@@ -243,6 +263,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 may_start_pods,
                 active_encryption,
                 enforcer.isolates_new_pods,
+                pod_gate.install_plugin,
             )
             checks["network"] = lambda: agent.not_ready_reason
             workers.append(("network", agent.run))

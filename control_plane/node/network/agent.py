@@ -76,7 +76,9 @@ class NetworkAgent:
         may_start_pods: asyncio.Event,
         encrypted: wireguard.Encryption | None = None,
         isolates_new_pods: Callable[[Sequence[str]], bool] = lambda cidrs: True,
+        install_ipam: Callable[[], str] = lambda: cni_configuration.IPAM,
     ) -> None:
+        self._install_ipam = install_ipam
         self._isolates_new_pods = isolates_new_pods
         self._settings = settings
         self._encryption = encrypted
@@ -183,7 +185,11 @@ class NetworkAgent:
             self._controller.queue.add_after("sync", _ISOLATION_POLL_SECONDS)
             return
         has_old_pods = addresses.bridge_serves_any(links, previous_cidrs)
-        await self._write_cni_config(cni_configuration.cni_config(cidrs, mtu, sets_gateways=not has_old_pods))
+        await self._write_cni_config(
+            cni_configuration.cni_config(
+                cidrs, mtu, sets_gateways=not has_old_pods, ipam=self._install_ipam()
+            )
+        )
         if has_old_pods:
             await addresses.add_gateways(cidrs)
 

@@ -11,14 +11,16 @@ import msgspec
 
 BRIDGE = "cni0"
 CNI_VERSION = "1.0.0"
+IPAM = "host-local"
 NETWORK_NAME = "kubeforge"
 PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True}
 
 
-def cni_config(cidrs: Sequence[str], mtu: int, *, sets_gateways: bool = True) -> bytes:
+def cni_config(cidrs: Sequence[str], mtu: int, *, sets_gateways: bool = True, ipam: str = IPAM) -> bytes:
     """The network configuration list that the container runtime reads: pods get an address of each range.
 
     With ``sets_gateways``, the plugin gives the bridge its addresses, and removes those of other ranges.
+    ``ipam`` is ``host-local``, or a plugin that runs it.
     """
     config = {
         "cniVersion": CNI_VERSION,
@@ -33,7 +35,7 @@ def cni_config(cidrs: Sequence[str], mtu: int, *, sets_gateways: bool = True) ->
                 "hairpinMode": True,
                 "mtu": mtu,
                 "ipam": {
-                    "type": "host-local",
+                    "type": ipam,
                     "ranges": [[{"subnet": cidr}] for cidr in cidrs],
                     "routes": [{"dst": "::/0" if ":" in cidr else "0.0.0.0/0"} for cidr in cidrs],
                     "dataDir": "/run/cni-ipam-state",

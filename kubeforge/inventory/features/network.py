@@ -57,7 +57,9 @@ _PLUGIN_CLEANUP = {
 _BUILT_IN_CLEANUP = Cleanup(
     paths=(
         "/etc/cni/net.d/10-kubeforge.conflist",
+        "/opt/cni/bin/kubeforge-ipam",
         "/run/cni-ipam-state/kubeforge",
+        "/run/kube-network/known-pods",
         "/var/lib/cni/kubeforge-chained-plugins.json",
         "/var/lib/cni/networks/kubeforge",
         "/var/lib/cni/results/kubeforge-*",

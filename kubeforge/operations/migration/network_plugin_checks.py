@@ -47,7 +47,7 @@ _UNSUPPORTED_FELIX_OPTIONS = {
     "wireguardEnabled": "the temporary routes would bypass its encryption",
 }
 _OWN_CNI_TYPES = {
-    *("bridge", "host-local", "portmap", "bandwidth", "tuning", "firewall"),
+    *("bridge", "host-local", "kubeforge-ipam", "portmap", "bandwidth", "tuning", "firewall"),
     *("flannel", "calico", "calico-ipam", "k8s"),
 }
 """The values of `type` in the configurations that the plugins write themselves."""

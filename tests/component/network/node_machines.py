@@ -64,7 +64,7 @@ class Machine:
 
         self.space.call(lambda: asyncio.run(work()))
 
-    def call_cni_plugin(self, command: str, pod: Namespace) -> dict[str, Any]:
+    def call_cni_plugin(self, command: str, pod: Namespace, plugins: Path = Path(PLUGINS)) -> dict[str, Any]:
         """Calls the first plugin in the generated configuration, as a container runtime does."""
         config = json.loads((self.folder / CONFIG_NAME).read_bytes())
         result: dict[str, Any] = {}
@@ -80,7 +80,7 @@ class Machine:
                 f"CNI_CONTAINERID={pod.name}",
                 f"CNI_NETNS=/run/netns/{pod.name}",
                 "CNI_IFNAME=eth0",
-                f"CNI_PATH={PLUGINS}",
+                f"CNI_PATH={plugins}",
                 f"{PLUGINS}/{plugin['type']}",
                 stdin=json.dumps(plugin),
             )

@@ -17,6 +17,7 @@ from control_plane.node.network.policy import pods as members
 from tests.component.kube_proxy.proxy_machine import NODE, POD_CIDR, POD_IPV6, ProxyNode, eventually
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import Namespace
+from tests.component.network.node_machines import PLUGINS
 
 _ROOT = Path(__file__).parents[3]
 _POLICIES = "/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies"
@@ -43,6 +44,10 @@ class PolicyNode(ProxyNode):
     def __init__(self, server: RunningServer, directory: Path) -> None:
         self.network: subprocess.Popen[bytes] | None = None
         super().__init__(server, directory)
+        self.cni_bin_dir = directory / "bin"
+        self.cni_bin_dir.mkdir()
+        for plugin in Path(PLUGINS).iterdir():
+            (self.cni_bin_dir / plugin.name).symlink_to(plugin)
         self._create_objects()
 
     def _build_network(self) -> None:
@@ -144,6 +149,8 @@ class PolicyNode(ProxyNode):
             ),
             *(f"--hostname-override={NODE}", f"--cluster-cidr={cluster_cidr}", "--v=2"),
             *(f"--cni-conf-dir={self.directory / 'net.d'}", f"--cni-cache-dir={self.directory / 'cni'}"),
+            *(f"--cni-bin-dir={self.cni_bin_dir}", f"--known-pods-file={self.directory / 'known-pods'}"),
+            f"--runtime-configs={self.directory / 'runtime.toml'}",
         ]
         with (self.directory / "kube-network.log").open("ab") as log:
             self.network = subprocess.Popen(

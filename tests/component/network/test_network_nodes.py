@@ -126,6 +126,7 @@ def test_network_cleanup_removes_all_devices_and_rules(machines: Any, mode: str)
         "control_plane.node.network",
         "--cleanup",
         f"--cni-conf-dir={machine.folder}",
+        f"--known-pods-file={machine.folder}/known-pods",
     ]
     machine.space.exec(*command)
     assert not (machine.folder / CONFIG_NAME).exists()

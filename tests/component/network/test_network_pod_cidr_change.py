@@ -81,7 +81,7 @@ def _add_pod_in_new_range(node: PolicyNode) -> str:
     eventually(lambda: "172.20.1.0/24" in config.read_text())
     eventually(lambda: "172.20.1.1/24" in node.node.exec("ip", "address", "show", "cni0"))
     node.pods["pod-new"] = space = node.spaces.add("pod-new")
-    result = Machine(node.node, 1, config.parent).call_cni_plugin("ADD", space)
+    result = Machine(node.node, 1, config.parent).call_cni_plugin("ADD", space, node.cni_bin_dir)
     node.serve("pod-new", 8080)
     return str(result["ips"][0]["address"].split("/")[0])
 

@@ -1,5 +1,5 @@
 """Enforces NetworkPolicies on this node.
 
 ``policies`` and ``pods`` compile objects to nftables, ``sandboxes`` learns pod IPs before the API has them,
-and ``enforcer`` updates the kernel.
+``enforcer`` updates the kernel, and ``gate`` makes new pods wait for it.
 """

@@ -30,6 +30,7 @@ from control_plane.node.network import node_informer
 from control_plane.node.network.policy import families as ip
 from control_plane.node.network.policy import pods as members
 from control_plane.node.network.policy.families import Family
+from control_plane.node.network.policy.gate import Gate
 from control_plane.node.network.policy.policies import DNS_NAMESPACE, DNS_SERVICE, Policies, compile_policies
 from control_plane.node.network.policy.sandboxes import Sandbox, Sandboxes
 from control_plane.node.network.vrrp import SERVICE_NAME
@@ -37,6 +38,8 @@ from control_plane.node.network.vrrp import SERVICE_NAME
 log = logging.getLogger(__name__)
 
 _CONFIG_HASH = "kubernetes.io/config.hash"
+#: Any pod can have that annotation, with any value. A static pod's is its UID on the node.
+_MAX_UID_LENGTH = 64
 _BRIDGE_SETTINGS = Path("/proc/sys/net/bridge")
 _RESYNC = 30.0
 _RETRY = 1.0
@@ -53,7 +56,7 @@ class Enforcer:
     """The NetworkPolicy controller of one node. ``in_force`` is set after the first sync.
 
     ``sandboxes`` is the runtime's CNI cache directory, and ``families`` are the pods' IP families. The Node
-    informer is shared with the ``NetworkAgent``.
+    informer is shared with the ``NetworkAgent``. ``gate`` lets only those pods start whose rules will follow.
     """
 
     def __init__(
@@ -66,7 +69,10 @@ class Enforcer:
         sandboxes: str,
         families: Sequence[Family],
         recorder: EventRecorder | None = None,
+        gate: Gate | None = None,
     ) -> None:
+        self._gate = gate
+        self._uids_by_local_pod: dict[ObjectKey, tuple[str, ...]] = {}
         self._recorder = recorder
         self._reported_rejections: set[tuple[str, str]] = set()
         self._ip_families = tuple(families)
@@ -119,11 +125,17 @@ class Enforcer:
                 except subprocesses.CommandError as error:
                     self.not_ready_reason = f"network policies: {error}"
                     log.error("sync failed, rewriting all rules: %s", error)
+                    self._close_gate()
                     self._force_full_sync()
                     await self._clock.sleep(_RETRY)
         finally:
+            self._close_gate()
             self._nft_table_watch.stop()
             self._sandbox_tracker.stop()
+
+    def _close_gate(self) -> None:
+        if self._gate is not None:
+            self._gate.release()
 
     async def _wait_for_changes(self) -> None:
         """Waits for a change, then briefly for related ones."""
@@ -167,8 +179,11 @@ class Enforcer:
         key = meta.key_of(pod)
         cached_pod = self._pod_lister.get_by_key(key)
         old_addresses = self._addresses_by_pod.pop(key, frozenset())
+        self._uids_by_local_pod.pop(key, None)
         if cached_pod is not None:
             self._addresses_by_pod[key] = frozenset(members.addresses_of(cached_pod))
+            if cached_pod["spec"].get("nodeName") == self._node_name:
+                self._uids_by_local_pod[key] = _sandbox_uids(cached_pod)
         sandbox_ips = {
             address
             for address, sandbox in self._sandbox_tracker.sandbox_by_address.items()
@@ -262,10 +277,16 @@ class Enforcer:
         objects = self._policy_informer.lister.list()
         if not objects:
             await self._remove_table()
+            if self._gate is not None:
+                self._gate.remove()
             return
+        if self._gate is not None:
+            self._gate.require()
         await self._start_pod_informers()
         with SYNC_SECONDS.time():
             await self._apply_ruleset()
+        if self._gate is not None:
+            self._gate.admit(uid for uids in self._uids_by_local_pod.values() for uid in uids)
 
     async def _apply_ruleset(self) -> None:
         script = ""
@@ -334,9 +355,13 @@ class Enforcer:
 
 
 def _sandbox_belongs_to_pod(sandbox: Sandbox, pod: Object) -> bool:
-    """Whether the sandbox is this pod's. A mirror pod has a different UID and matches by config hash."""
-    uids = (meta.uid_of(pod), meta.annotations_of(pod).get(_CONFIG_HASH))
-    return members.is_subject_to_policies(pod) and (not sandbox.uid or sandbox.uid in uids)
+    return members.is_subject_to_policies(pod) and (not sandbox.uid or sandbox.uid in _sandbox_uids(pod))
+
+
+def _sandbox_uids(pod: Object) -> tuple[str, ...]:
+    """The UIDs that the pod's sandbox may have. A mirror pod matches by its config hash."""
+    uids = (meta.uid_of(pod), meta.annotations_of(pod).get(_CONFIG_HASH, ""))
+    return tuple(uid for uid in uids if 0 < len(uid) <= _MAX_UID_LENGTH)
 
 
 async def _policy_table_exists() -> bool:

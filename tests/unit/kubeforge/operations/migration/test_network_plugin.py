@@ -166,7 +166,10 @@ def test_down_also_removes_a_plugin_that_the_inventory_no_longer_names(tmp_path:
 
 
 def test_chained_plugin_of_a_service_mesh_blocks_the_change() -> None:
-    plain, meshed = (facts.parse(f"cni_types=bridge host-local portmap {more}") for more in ("", "istio-cni"))
+    plain, meshed = (
+        facts.parse(f"cni_types=bridge host-local kubeforge-ipam portmap {more}")
+        for more in ("", "istio-cni")
+    )
     assert not list(checks.chained_plugin_problems({"w1": plain}))
     (problem,) = checks.chained_plugin_problems({"w1": plain, "w2": meshed})
     assert "plugins istio-cni on w2;" in problem
