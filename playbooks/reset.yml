@@ -82,7 +82,7 @@
           haproxy: [/etc/haproxy/haproxy.cfg]
           keepalived: [/etc/keepalived/keepalived.conf]
         links: [cni0]
-        tables: [ip kube-proxy, ip6 kube-proxy, inet kubeforge-network, inet kubeforge-policy, inet kubeforge-ipsec]
+        tables: [ip kube-proxy, ip6 kube-proxy, inet kube-proxy-dns, inet kubeforge-network, inet kubeforge-policy, inet kubeforge-ipsec]
         paths:
           - /etc/kubernetes
           - /etc/systemd/system/*.service.d/kubeforge.conf

@@ -18,7 +18,7 @@ from control_plane.component_base import app, logs, subprocesses
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
-from control_plane.node.kube_proxy import conntrack_settings, service_cidr_routes
+from control_plane.node.kube_proxy import conntrack_settings, dns_guard, service_cidr_routes
 from control_plane.node.kube_proxy.config import FLAG_SET, IPTABLES, IPVS, build_settings, render_config
 from control_plane.node.kube_proxy.healthcheck import HealthServers
 from control_plane.node.kube_proxy.iptables import localhost
@@ -44,6 +44,10 @@ async def remove_all_proxy_rules() -> None:
                 await mode.remove(family)
             except subprocesses.CommandError as error:
                 raise UsageError(f"the rules of mode {name} could not be removed: {error}") from error
+    try:
+        await dns_guard.remove()
+    except subprocesses.CommandError as error:
+        raise UsageError(f"the table {dns_guard.TABLE} could not be removed: {error}") from error
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
@@ -98,6 +102,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 ("informers", informers.run),
                 *((f"proxier-{family}", proxier.run) for family, proxier in proxiers.items()),
                 *((f"routes-{family}", proxier.maintain_routes) for family, proxier in proxiers.items()),
+                ("dns-guard", dns_guard.DnsGuard(informers, settings.node_name, clock).run),
                 ("events", recorder.run),
                 ("health", servers.run),
             )
