@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Iterator
+
+import pytest
 
 from control_plane.node.kube_proxy import dns_guard
+from control_plane.node.kube_proxy.ipvs import table as ipvs_table
+from control_plane.node.kube_proxy.mode import Node
 from tests.component.kube_proxy.node_with_pods import POD_IPV6, NodeWithPods
 from tests.component.kube_proxy.proxy_machine import NODE, ProxyNode, eventually
 
@@ -96,3 +101,28 @@ def test_host_port_53_gets_no_dns_queries_from_other_nodes(proxy_machine: ProxyN
     machine.start()
     eventually(lambda: not has_table())
     assert responders() == {"pod-a"}
+
+
+@pytest.fixture
+def bare_machine() -> Iterator[NodeWithPods]:
+    machine = NodeWithPods()
+    yield machine
+    machine.close()
+
+
+@pytest.mark.parametrize(("family", "cluster_ip"), [("ip", "10.96.0.10"), ("ip6", "fd00:10:96::a")])
+def test_host_port_does_not_take_the_local_cluster_ips_of_ipvs_mode(
+    bare_machine: NodeWithPods, family: str, cluster_ip: str
+) -> None:
+    """The node's server stands where IPVS would take the packet, so this needs no kernel with IPVS."""
+    machine, table = bare_machine, f"{family} {ipvs_table.TABLE}"
+    serve_port_53_on_node_and_pod(machine)
+    machine.node.ip(f"address add {cluster_ip} dev lo")
+    script = ipvs_table.render_base_table(family=family, mark=1 << 14, node=Node(), masquerade_all=False)
+    script += f"add element {table} addresses {{ {cluster_ip} }}\n"
+    script += f"add element {table} services {{ {cluster_ip} . tcp . 53 : accept }}\n"
+    machine.node.exec("nft", "-f", "-", stdin=script)
+    for client in ("pod-b", "node"):
+        assert eventually(lambda source=client: machine.request_from(source, cluster_ip, 53))[0] == "node"
+    address = machine.address if family == "ip" else machine.address6
+    assert eventually(lambda: machine.request_from("outside", address, 53))[0] == "pod-a"

@@ -3,6 +3,9 @@
 IPVS handles incoming packets after the ``input`` hook and local ones in ``output``. This table sees both
 first, with their original destination. It filters them, and marks those that must be masqueraded.
 
+The Services' addresses are local, so a pod's hostPort would take the same port of all of them. An earlier
+DNAT rule that changes nothing prevents that, because the kernel applies only the first one that matches.
+
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, ipset.go); net/netfilter/ipvs/ip_vs_core.c (the hooks).
 """
 
@@ -62,6 +65,14 @@ table {family} {TABLE} {{
   chain output {{
     type filter hook output priority -110; policy accept;
     ct state new goto services
+  }}
+  chain nat-prerouting {{
+    type nat hook prerouting priority -105; policy accept;
+    {family} daddr @addresses dnat to {family} daddr
+  }}
+  chain nat-output {{
+    type nat hook output priority -105; policy accept;
+    {family} daddr @addresses dnat to {family} daddr
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
