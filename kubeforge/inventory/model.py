@@ -111,7 +111,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     prefers_dns_pods: bool = False
     """Whether CoreDNS runs in front of cluster-dns, unless the cluster was created without it."""
     predates_dns_port: bool = False
-    """Whether the cluster was created before `dns.port` existed. Only set for the preflight checks."""
+    """Whether the cluster was created before `dns.port` existed. Only set where that matters."""
     migration: Migration | None = None
     is_api_moving: bool = False
     """Whether `settings.api` comes from a migration, and so need not fit the machines."""

@@ -52,7 +52,7 @@ def for_listeners(inventory: model.Inventory) -> str:
     nodes = [machine for machine in inventory.cluster if inventory.runs_gateway(machine)]
     settings = msgspec.structs.replace(inventory.settings, gateway=gateway.GatewaySettings())
     without_gateway = msgspec.structs.replace(inventory, settings=settings)
-    port = dns_ports.choose(inventory, predates_setting=False)
+    port = dns_ports.choose(inventory, predates_setting=inventory.predates_dns_port)
     texts = (text for text, _ in _ports_with_purposes(without_gateway, port, nodes))
     ranges = {text.removeprefix("tcp ") for text in texts if text.startswith("tcp ")}
     return ",".join(sorted(ranges, key=lambda text: [int(port) for port in text.split("-")]))

@@ -38,6 +38,7 @@ from kubeforge.stages.builtin_objects import (
     stale_nodes,
 )
 from kubeforge.stages.builtin_objects.gateway_api import crds as gateway_api
+from kubeforge.state import identity
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -220,7 +221,7 @@ async def _apply_objects(
     expiration = datetime.datetime.now(datetime.UTC) + TOKEN_TTL
     ca = (state.pki_dir / "ca.crt").read_bytes()
     values = manifests.template_values(
-        inventory,
+        msgspec.structs.replace(inventory, predates_dns_port=identity.predates_dns_port(state)),
         ca,
         token,
         expiration.strftime("%Y-%m-%dT%H:%M:%SZ"),

@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from kubeforge.dev import launch
 from kubeforge.operations.migration import interface, schedule
 from kubeforge.stages.addons import dns_pods, report
 from kubeforge.stages.builtin_objects import admin_client, stage
+from kubeforge.state import identity
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _BASE = {"node_storage": {"enabled": False}, "metrics_server": False}
@@ -91,6 +93,16 @@ def test_existing_cluster_keeps_its_dns_and_is_told_how_to_change(site: Inventor
     assert _selector(site) is None
     [warning] = _warnings(site)
     assert "dns.provider: coredns" in warning
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_listeners_cannot_have_the_port_of_cluster_dns(site: InventoryDirectory, is_new: bool) -> None:
+    cluster = identity.Cluster(id="a", name="a", created="", operator="", own_dns_port=is_new)
+    site.state.identity_file.write_bytes(msgspec.json.encode(cluster))
+    _up(site, "kubeforge", gateway={"enabled": True})
+    [ingress_class] = site.get("ingressclass")["items"]
+    ports = ingress_class["metadata"]["annotations"]["kubeforge.io/reserved-ports"].split(",")
+    assert ("53" in ports) != is_new
 
 
 @pytest.mark.parametrize("plugin", ["kubeforge", "flannel", "none"])
