@@ -95,6 +95,7 @@ def plan(
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
         finally:
             view.close()
+    common.print_warnings(result.warnings)
     code = (
         EXIT_DESTRUCTIVE
         if rehearsal_result and rehearsal_result.has_destructive_findings

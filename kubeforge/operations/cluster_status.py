@@ -20,7 +20,7 @@ from kubeforge.operations.effects import stranded_pods
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.migration import record as migration_record
 from kubeforge.operations.upgrade import unfinished
-from kubeforge.stages.addons import report
+from kubeforge.stages.addons import dns_policies, report
 from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
@@ -41,6 +41,7 @@ class ApiStatus(msgspec.Struct, frozen=True):
     addons: tuple[report.AddonStatus, ...] = ()
     problem: str = ""
     stranded: stranded_pods.StrandedPods = stranded_pods.StrandedPods()
+    warnings: tuple[str, ...] = ()
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,6 +159,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
                 if report.error
             ),
             *api.stranded.warnings,
+            *api.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
         ),
     )
@@ -230,6 +232,7 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
         await backups.read_last_backup(api),
         rows,
         stranded=await stranded_pods.find(api),
+        warnings=tuple(await dns_policies.find_warnings(api, inventory)),
     )
 
 

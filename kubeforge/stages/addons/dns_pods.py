@@ -14,7 +14,7 @@ from control_plane.client import rest
 from kubeforge import api_session
 from kubeforge.config import network_plugins
 from kubeforge.inventory import model
-from kubeforge.stages.addons import objects, server_side_apply, stage, waiting
+from kubeforge.stages.addons import dns_policies, objects, server_side_apply, stage, waiting
 from kubeforge.state import local as states
 from kubeforge.waiting import ProgressTimeout, TimedOut
 
@@ -36,8 +36,8 @@ def check(
         wait = ProgressTimeout(
             _WAIT_SECONDS, _POLL_SECONDS, report=functools.partial(progress, "cluster-dns")
         )
-        if await server_side_apply.get_live_object(api, DEPLOYMENTS, _COREDNS) is None:
-            return [network_plugins.dns_label_warning(inventory.settings)]
+        if (warnings := await dns_policies.find_warnings(api, inventory)) or not inventory.prefers_dns_pods:
+            return warnings
         with contextlib.suppress(TimedOut):
             while (problem := await unavailable_reason(api)) and waits:
                 if any(reason in problem for reason in _LASTING_REASONS):
@@ -51,7 +51,7 @@ def check(
             f"{inventory.settings.dns.image}; to do without it, set dns.provider: kubeforge"
         ]
 
-    if not (inventory.prefers_dns_pods and network_plugins.needs_dns_pods(inventory.settings)):
+    if not network_plugins.needs_dns_pods(inventory.settings):
         return []
     return api_session.run(state, find_warnings, doing="add-ons")
 

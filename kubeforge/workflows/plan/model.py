@@ -56,6 +56,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     `left_out` names the machines outside `--limit` that have changes too. `restarts_pods` says that
     a migration does, and has not been allowed yet. `disruption` is what all of that means for pods.
+    `warnings` are about what is already wrong, and are not changes.
     """
 
     machines: tuple[MachinePlan, ...]
@@ -64,6 +65,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     left_out: tuple[str, ...] = ()
     restarts_pods: bool = False
     disruption: Disruption = msgspec.field(default_factory=Disruption)
+    warnings: tuple[str, ...] = ()
 
     @property
     def describe_upgrade_waves(self) -> list[str]:

@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from kubeforge import errors
+from kubeforge import api_session, errors
+from kubeforge.config import network_plugins
 from kubeforge.inventory import clouds, connection, members
 from kubeforge.inventory import model as inventories
 from kubeforge.inventory.features import network as network_features
@@ -28,7 +29,7 @@ from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.migration import kinds as migration_kinds
 from kubeforge.operations.upgrade import kubernetes_version, software, upgrade
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.addons import sources
+from kubeforge.stages.addons import dns_policies, sources
 from kubeforge.stages.addons import stage as addons
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
@@ -129,7 +130,22 @@ def run(
         upgrade=pending_upgrade,
         left_out=tuple(skipped_machines),
         disruption=disruption,
+        warnings=() if is_new_cluster else dns_warnings(inventory, state),
     )
+
+
+def dns_warnings(inventory: inventories.Inventory, state: states.ClusterState) -> tuple[str, ...]:
+    """Return the warning about NetworkPolicies that block DNS. Other items report an unavailable API."""
+    if network_plugins.needs_dns_pods(inventory.settings) and state.super_admin_kubeconfig.exists():
+        with contextlib.suppress(api_session.ApiError):
+            return tuple(
+                api_session.run(
+                    state,
+                    lambda api: dns_policies.find_warnings(api, inventory),
+                    patience=api_session.Patience.BRIEF,
+                )
+            )
+    return ()
 
 
 def plan_departures(inventory: inventories.Inventory, state: states.ClusterState) -> list[model.Item]:

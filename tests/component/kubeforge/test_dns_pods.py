@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,11 +11,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubeforge.config import network_plugins
 from kubeforge.dev import launch
+from kubeforge.operations import cluster_status
 from kubeforge.operations.migration import interface, schedule
 from kubeforge.stages.addons import dns_pods, report
 from kubeforge.stages.builtin_objects import admin_client, stage
 from kubeforge.state import identity
+from kubeforge.workflows.plan import stage as plan
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _BASE = {"node_storage": {"enabled": False}, "metrics_server": False}
@@ -31,6 +35,16 @@ addressType: IPv4
 endpoints: [{addresses: [192.0.2.11], conditions: {ready: true}}]
 """
 """What cluster-dns publishes, which does not run in a development cluster."""
+_ALLOW_DNS = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: allow-dns, namespace: default}
+spec:
+  podSelector: {}
+  egress:
+  - to: [{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]
+    ports: [{port: 53, protocol: UDP}]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -93,6 +107,34 @@ def test_existing_cluster_keeps_its_dns_and_is_told_how_to_change(site: Inventor
     assert _selector(site) is None
     [warning] = _warnings(site)
     assert "dns.provider: coredns" in warning
+
+
+@pytest.mark.parametrize("settings", [{}, {"dns": {"provider": "kubeforge"}}], ids=["default", "explicit"])
+def test_up_plan_and_status_name_the_policies_that_block_dns(
+    site: InventoryDirectory, tmp_path: Path, settings: dict[str, Any]
+) -> None:
+    def warnings() -> list[str]:
+        async def ask() -> cluster_status.ApiStatus:
+            async with admin_client.client(site.state) as api:
+                return await cluster_status._ask(api, site.inventory(), datetime.datetime.now(datetime.UTC))
+
+        of_plan = plan.dns_warnings(site.inventory(), site.state)
+        return [*_warnings(site), *of_plan, *asyncio.run(ask()).warnings]
+
+    _up(site, "calico", dns={"provider": "kubeforge"})  # the objects of release 0.4
+    _up(site, "calico", **settings)
+    assert warnings() == (
+        [] if settings else [network_plugins.dns_label_warning(site.inventory().settings)] * 3
+    )
+    site.run("kubectl", "apply", "-f", str(tmp_path / site.write("policy.yaml", _ALLOW_DNS)))
+    try:
+        of_up, of_plan, of_status = warnings()
+        assert of_up == of_plan == of_status
+        assert "default/allow-dns" in of_up and "dns.provider: coredns" in of_up
+        _up(site, "calico", dns={"provider": "coredns"})
+        assert warnings() == []
+    finally:
+        site.run("kubectl", "delete", "networkpolicy", "allow-dns")
 
 
 @pytest.mark.parametrize("is_new", [True, False])
