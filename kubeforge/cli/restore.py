@@ -138,7 +138,7 @@ def restore(
                 )
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(cluster_inventory, state, view.step)
-                for warning in lost_volumes.lost_volume_warnings(cluster_inventory, state, new_names):
+                for warning in lost_volumes.restored_volume_warnings(cluster_inventory, state, new_names):
                     view.note(f"warning: {warning}")
                 view.stage_started("verify")
                 verify.run(cluster_inventory, state, view.step)

@@ -68,6 +68,36 @@ def test_up_warns_about_local_volumes_lost_with_replaced_machine(cluster, monkey
     assert list(lost_volumes.lost_volume_warnings(inventory, state, {"node1"})) == []
 
 
+@pytest.mark.parametrize(
+    ("on_disk", "new_machines", "expected"),
+    [
+        pytest.param([], [], "node1 no longer has the data of PVC shop/db (1Gi)", id="deleted-after-backup"),
+        pytest.param([], ["node1"], "node1 is a new machine", id="new-machine"),
+        pytest.param(["pvc-db"], [], None, id="still-there"),
+        pytest.param(None, [], None, id="unreachable"),
+        pytest.param(None, ["node1"], "node1 is a new machine", id="unreachable-new-machine"),
+    ],
+)
+def test_restore_warns_once_about_local_volumes_without_data(
+    cluster, monkeypatch, on_disk, new_machines, expected
+):
+    monkeypatch.setattr(lost_volumes, "_volume_names", lambda *arguments: on_disk)
+    warnings = list(lost_volumes.restored_volume_warnings(*cluster, new_machines))
+    assert [warning[: len(expected or "")] for warning in warnings] == ([expected] if expected else [])
+
+
+def test_restore_looks_for_volumes_with_the_ssh_key_of_provisioned_machines(cluster, tmp_path, monkeypatch):
+    inventory, state = cluster
+    key = tmp_path / "id_ed25519"
+    key.touch()
+    generated = {"all": {"hosts": {"node1": {"ansible_ssh_private_key_file": str(key)}}}}
+    states.write_atomic(state.ansible_dir / "inventory.yml", yaml.safe_dump(generated))
+    asked = []
+    monkeypatch.setattr(lost_volumes, "_volume_names", lambda _, machine, state: asked.append(machine))
+    list(lost_volumes.restored_volume_warnings(inventory, state, []))
+    assert [machine.variables.get("ansible_ssh_private_key_file") for machine in asked] == [str(key)]
+
+
 def test_a_damaged_download_is_not_saved_as_a_backup(tmp_path, monkeypatch):
     intact = tmp_path / "good.db"
     with contextlib.closing(sqlite3.connect(intact)) as database, database:
