@@ -143,7 +143,8 @@ def backup(
         common.console.print(
             (
                 "It does not contain the encryption key of its Secrets. To restore it into a new "
-                f"cluster, keep {key_files} too, or {encryption.HINT} and back up again."
+                f"cluster, keep {key_files} too. To include the key instead, {encryption.HINT}, "
+                "and back up again."
             ),
             soft_wrap=True,
         )

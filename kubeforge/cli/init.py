@@ -90,7 +90,11 @@ def init(
 ) -> None:
     """Write a commented inventory for your machines, VMs or a cloud, or convert another installer's file."""
     if provider and provider not in _PROVIDERS:
-        raise errors.ConfigError([f"provider {provider} is not one of {', '.join(_PROVIDERS)}"])
+        raise errors.ConfigError(
+            [f"provider {provider} is not one of {', '.join(_PROVIDERS)}"],
+            hint="leave out --provider for machines that you already have; "
+            "for containers on this computer, copy the inventory in docs/tutorial.md",
+        )
     if this_machine and (provider or origin):
         raise errors.ConfigError(["--this-machine cannot be combined with --provider or --from"])
     if corefile and not origin:

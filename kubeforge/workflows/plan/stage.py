@@ -267,7 +267,8 @@ def _plan_pki(
 def _plan_certificates(keys: pki.Result, items_by_machine: dict[str, list[model.Item]]) -> list[model.Item]:
     cluster: list[model.Item] = []
     for change in keys.changes:
-        item = model.Item(kind="certificate", text=f"{change.action} {change.path} ({change.reason})")
+        subject = change.path or f"the keys of {change.machine}"
+        item = model.Item(kind="certificate", text=f"{change.action} {subject} ({change.reason})")
         items_by_machine.get(change.machine, cluster).append(item)
     return cluster
 

@@ -36,6 +36,11 @@ def _init(provider: str = "") -> Path:
     return Path("inventory.yml")
 
 
+def test_init_says_where_to_find_an_inventory_for_local_machines(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.run(["init", "--provider", "local"]) == 3
+    assert "docs/tutorial.md" in capsys.readouterr().err
+
+
 def _schema_errors(document: Any) -> list[str]:
     return [f"{error.json_path}: {error.message}" for error in VALIDATOR.iter_errors(document)]
 

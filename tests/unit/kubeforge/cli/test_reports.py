@@ -141,3 +141,9 @@ def test_an_end_of_life_warning_does_not_change_the_exit_code(inventory, monkeyp
     assert warning.startswith("containerd 1.6 on node1 reached its upstream end of life on 2025-08-23.")
     assert main.run([command, "-i", str(inventory)]) == code
     assert f"Warning: {warning}" in capsys.readouterr().out
+
+
+def test_plan_names_the_removed_machine_whose_keys_are_deleted() -> None:
+    change = pki.Change(machine="w1", path="", action="remove", reason="the machine was removed")
+    (item,) = plan._plan_certificates(pki.Result(changes=(change,), bootstrap_token=""), {})
+    assert item.text == "remove the keys of w1 (the machine was removed)"
