@@ -194,6 +194,22 @@ def test_ipvs_serves_ipv6_services(proxy: Proxy) -> None:
     assert is_refused(lambda: machine.request_from("pod-a", "fd00:10:96::1", 81))
 
 
+def test_ipvs_cluster_ip_is_not_taken_by_a_host_port(proxy: Proxy) -> None:
+    """The rules are like those of the portmap plugin, which takes too long in an emulated machine."""
+    machine, script = proxy.machine, "add table ip host-ports\n"
+    for hook in ("prerouting", "output"):
+        script += f"add chain ip host-ports {hook} {{ type nat hook {hook} priority -100; }}\n"
+        script += f"add rule ip host-ports {hook} fib daddr type local tcp dport 53 dnat to 10.244.1.2:8080\n"
+    machine.node.exec("nft", "-f", "-", stdin=script)
+    try:
+        proxy.serve("pod-b", ports=[{"port": 53}])
+        for origin in ("pod-a", "pod-b", "node"):
+            assert machine.request_from(origin, "10.96.0.1", 53)[0] == "pod-b"
+        assert machine.request_from("outside", machine.address, 53)[0] == "pod-a"
+    finally:
+        machine.node.exec("nft", "delete table ip host-ports")
+
+
 def test_ipvs_removes_endpoint_after_its_last_connection_closes(proxy: Proxy) -> None:
     proxy.serve("pod-a")
 
