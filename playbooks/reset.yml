@@ -146,6 +146,7 @@
           - /etc/systemd/networkd.conf.d
           - /etc/systemd/logind.conf.d
           - /etc/systemd/system/containerd.service.d
+          - /etc/systemd/system/gateway-haproxy.service.d
           - /etc/systemd/system/haproxy.service.d
           - /etc/systemd/system/keepalived.service.d
           - /opt/containerd/*

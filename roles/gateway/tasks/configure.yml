@@ -15,4 +15,5 @@
         dest: /etc/systemd/system/gateway.service
         vars: {unit: "{{ __gateway_unit }}"}
       - {template: haproxy.service.j2, dest: /etc/systemd/system/gateway-haproxy.service}
+      - {template: haproxy-stop.conf.j2, dest: /etc/systemd/system/gateway-haproxy.service.d/kubeforge.conf}
   register: __gateway_files

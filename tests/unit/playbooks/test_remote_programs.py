@@ -120,6 +120,25 @@ def test_systemd_unit_change_is_detected_from_its_files_not_daemon_reload_flag(t
     assert unit.files_differ(properties | {"InactiveExitTimestampMonotonic": start_timestamp(file, -5)}, [])
 
 
+@pytest.mark.parametrize("is_loaded", [False, True])
+@pytest.mark.parametrize(("file", "action"), [("kubeforge.conf", ""), ("custom.conf", "restart")])
+def test_new_drop_in_for_stopping_does_not_restart_the_gateways_haproxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, action: str, is_loaded: bool
+) -> None:
+    unit_file, drop_in = tmp_path / "gateway-haproxy.service", tmp_path / "gateway-haproxy.service.d" / file
+    drop_in.parent.mkdir()
+    drop_in.touch()
+    unit_file.touch()
+    os.utime(unit_file, (unit_file.stat().st_mtime - 100,) * 2)
+    monkeypatch.setattr(unit, "drop_ins_on_disk", lambda _: [str(drop_in)])
+    properties = {
+        "FragmentPath": str(unit_file),
+        "InactiveExitTimestampMonotonic": start_timestamp(unit_file, 5),
+        **({"DropInPaths": str(drop_in)} if is_loaded else {"NeedDaemonReload": "yes"}),
+    }
+    assert restart_action_for(unit.with_per_unit_daemon_reload("gateway-haproxy", properties)) == action
+
+
 def test_packaged_unit_shadowed_by_our_unit_file_is_detected(tmp_path: Path) -> None:
     unit_file = tmp_path / "etcd.service"
     packaged = {"FragmentPath": "/usr/lib/systemd/system/etcd.service"}

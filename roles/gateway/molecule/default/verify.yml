@@ -71,3 +71,29 @@
       until: __served is success
       retries: 26
       delay: 1
+
+    - name: Stop HAProxy while a reload is pending, which makes it forget a SIGTERM
+      ansible.builtin.command:
+        argv:
+          - python3
+          - -c
+          - |
+            import os, signal, socket, subprocess, time
+            show = ["systemctl", "show", "--value", "gateway-haproxy", "--property"]
+            time.sleep(2)  # The master restarts once more after the last reload.
+            master = socket.socket(socket.AF_UNIX)
+            master.settimeout(10)
+            master.connect("/run/gateway-haproxy/master.sock")
+            master.sendall(b"prompt\n")
+            master.recv(100)
+            os.kill(int(subprocess.check_output([*show, "MainPID"])), signal.SIGSTOP)
+            master.sendall(b"reload\n")
+            subprocess.run(["systemctl", "stop", "gateway-haproxy"], check=True)
+            print(subprocess.check_output([*show, "Result"], text=True))
+      register: __stopped
+      changed_when: false
+      failed_when: __stopped.stdout | trim != 'success'
+
+    - name: Start HAProxy again
+      ansible.builtin.command: systemctl start gateway-haproxy  # noqa: command-instead-of-module
+      changed_when: false

@@ -19,6 +19,8 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 ENCRYPTION = "encryption-provider-config"
+STOP_DROP_IN = "/gateway-haproxy.service.d/kubeforge.conf"
+"""It only says how to stop its unit, so it needs no restart, which would close all Ingress connections."""
 
 
 def latest_mtime(patterns: list[str]) -> float:
@@ -54,8 +56,9 @@ def plan_unit_actions(state: str, found: dict[str, str], renew: str) -> list[str
 
 
 def unit_files(found: dict[str, str]) -> list[str]:
-    """Return the files that systemd has read for the unit."""
-    return [path for path in (found.get("FragmentPath", ""), *found.get("DropInPaths", "").split()) if path]
+    """Return the files that systemd has read for the unit, and that affect it while it runs."""
+    paths = (found.get("FragmentPath", ""), *found.get("DropInPaths", "").split())
+    return [path for path in paths if path and not path.endswith(STOP_DROP_IN)]
 
 
 def drop_ins_on_disk(name: str) -> list[str]:
@@ -67,7 +70,7 @@ def files_differ(found: dict[str, str], drop_ins: list[str]) -> bool:
     """Return whether a unit file or drop-in was added, removed or changed since the unit started."""
     loaded_files = unit_files(found)
     return (
-        not set(drop_ins) <= set(loaded_files)
+        not {path for path in drop_ins if not path.endswith(STOP_DROP_IN)} <= set(loaded_files)
         or not all(map(os.path.exists, loaded_files))
         or latest_mtime(loaded_files) > systemd.unit_event_time(found, "InactiveExit")
     )
@@ -77,8 +80,11 @@ def with_per_unit_daemon_reload(name: str, found: dict[str, str]) -> dict[str, s
     """Return the properties with `NeedDaemonReload` computed for this unit alone.
 
     After any `enable --no-reload`, newer systemd reports it for all units, even those without a file.
+    A change of `STOP_DROP_IN` does not count either.
     """
-    if found.get("NeedDaemonReload") == "yes" == systemd.show("init.scope").get("NeedDaemonReload"):
+    if found.get("NeedDaemonReload") == "yes" and (
+        STOP_DROP_IN.startswith(f"/{name}.") or systemd.show("init.scope").get("NeedDaemonReload") == "yes"
+    ):
         return {**found, "NeedDaemonReload": "yes" if files_differ(found, drop_ins_on_disk(name)) else "no"}
     return found
 
