@@ -2,7 +2,8 @@
 
 The decision depends only on API objects other than EndpointSlices, so that every node and the controller
 manager reach the same one. A namespace keeps its oldest objects. If the cluster's budget is short, the
-namespaces that use the most lose objects first, so that a small one is never crowded out.
+namespaces that use the most lose objects first, so that a small one is never crowded out. A node that is
+short of memory applies the same rules to a percentage of the cluster's budget.
 """
 
 from __future__ import annotations
@@ -24,14 +25,21 @@ BACKEND_BYTES = 4096
 FILE_BYTES = 16_384
 CERTIFICATE_BYTES = 4096
 
+NODE_REASON = "a gateway node has memory for only"
+"""Part of each reason that applies only to the node that gives it."""
+
 
 class Budget(NamedTuple):
-    """The limits of one resource. Messages show them in multiples of ``scale``, followed by ``unit``."""
+    """The limits of one resource. Messages show them in multiples of ``scale``, followed by ``unit``.
+
+    Only ``percent`` of the limit for the cluster can be used.
+    """
 
     namespace: int
     cluster: int
     unit: str
     scale: int = 1
+    percent: int = 100
 
 
 class Demand(NamedTuple, Generic[Key]):
@@ -43,8 +51,14 @@ class Demand(NamedTuple, Generic[Key]):
     shared: Mapping[Hashable, int] = {}
 
 
-def output_budget() -> Budget:
-    return Budget(limits.NAMESPACE_BYTES, limits.CLUSTER_BYTES, "MiB of gateway configuration", 1 << 20)
+def output_budget(percent: int = 100) -> Budget:
+    unit = "MiB of gateway configuration"
+    return Budget(limits.NAMESPACE_BYTES, limits.CLUSTER_BYTES, unit, 1 << 20, percent)
+
+
+def cluster_servers(percent: int) -> int:
+    """This budget shrinks faster than that for output, because a backend still works with fewer servers."""
+    return limits.CLUSTER_SERVERS * percent**2 // 100**2
 
 
 def port_budget() -> Budget:
@@ -82,13 +96,14 @@ def over_budget(demands: Iterable[Demand[Key]], budget: Budget) -> dict[Key, str
         used[demand.namespace] = amount
         shared.update(demand.shared)
         candidates.append((amount, demand))
-    cluster_used, shared = 0, set()
+    cluster_used, shared, limit = 0, set(), budget.cluster * budget.percent // 100
+    cause = "the cluster would need more than" if budget.percent == 100 else NODE_REASON
     for _, demand in sorted(candidates, key=lambda candidate: candidate[0]):
         amount = cluster_used + _additional_amount(demand, shared)
-        if amount > budget.cluster:
+        if amount > limit:
             refusals[demand.key] = (
-                f"the cluster would need more than {budget.cluster // budget.scale} {budget.unit}, and this "
-                "namespace is among the largest; simplify or delete some of its objects"
+                f"{cause} {limit // budget.scale} {budget.unit}, and this namespace is among the largest; "
+                "simplify or delete some of its objects"
             )
             continue
         cluster_used = amount

@@ -38,6 +38,7 @@ from control_plane.lib.gateway.model import (
     Backend,
     Certificate,
     Choice,
+    Fault,
     Frontend,
     Plan,
     Split,
@@ -79,6 +80,7 @@ class Cluster(msgspec.Struct, frozen=True):
     has_exclusive_hosts: bool = False
     ingress_ports: tuple[int, int] = STANDARD_PORTS
     reserved_ports: tuple[range, ...] = DEFAULT_RESERVED_PORTS
+    budget_percent: int = 100
 
 
 class ListenerSetVerdict(msgspec.Struct, frozen=True):
@@ -114,6 +116,8 @@ class Outcome(msgspec.Struct, frozen=True):
     gateways: tuple[GatewayVerdict, ...] = ()
     routes: tuple[RouteVerdict, ...] = ()
     policies: tuple[backend_tls.PolicyVerdict, ...] = ()
+    over_budget: tuple[Fault, ...] = ()
+    """The objects that exceed a budget, each with its ``kind``."""
 
 
 def managed_gateways(objects: Mapping[GroupVersionResource, list[Object]]) -> list[Object]:
@@ -262,6 +266,7 @@ class _Planner:
         self._owned_hosts: dict[int, dict[str, set[str]]] = {}
         """With exclusive hosts, the routes' hostnames by port and by the namespace of their listener."""
         self._route_states_by_choice: dict[tuple[str, Choice], list[States]] = {}
+        self._over_budget: list[Fault] = []
 
     def plan(self) -> Outcome:
         gateways = managed_gateways(self._cluster.objects)
@@ -273,8 +278,14 @@ class _Planner:
             _listener_owners(self._cluster.objects),
             self._cluster.secrets,
             shares_ports=self._cluster.port_of is None,
+            percent=self._cluster.budget_percent,
         )
         over_budget |= _over_secret_budget(self._cluster.objects)
+        self._over_budget += (
+            Fault({**item, "kind": owner.kind}, "Refused", f"not served: {over_budget[owner]}")
+            for _, owner, item in _listener_owners(self._cluster.objects)
+            if owner in over_budget
+        )
         reader = listeners.Reader(
             self._reference_resolver,
             self._client_cert_validations,
@@ -340,6 +351,7 @@ class _Planner:
             ),
             tuple(verdicts),
             tuple(self._backend_tls_policies.policy_verdicts()),
+            tuple(self._over_budget),
         )
 
     def _load_backend_client_certificate(self, gateway: Object) -> None:
@@ -379,10 +391,11 @@ class _Planner:
             )
             for route, parents, variants in routes
         ]
-        refusals, left_out = route_budget.admit_routes(demands)
+        refusals, left_out = route_budget.admit_routes(demands, self._cluster.budget_percent)
         verdicts = []
         for index, (route, parents, variants) in enumerate(routes):
             if index in refusals:
+                self._over_budget.append(Fault(route, "Refused", f"not served: {refusals[index]}"))
                 rules = route_rules.CompiledRoute() if index in left_out else _closed_rules(route)
                 problem = Problem("UnsupportedValue", f"the route is not served: {refusals[index]}")
                 variants.update(

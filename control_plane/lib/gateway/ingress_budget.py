@@ -40,18 +40,21 @@ class _Annotations(NamedTuple):
 
 
 def admit(
-    ingresses: Sequence[Object], secrets: Mapping[ObjectKey, Object], rejected: set[ObjectKey]
+    ingresses: Sequence[Object],
+    secrets: Mapping[ObjectKey, Object],
+    rejected: set[ObjectKey],
+    percent: int = 100,
 ) -> Admission:
     """Applies the budget to Ingresses, the oldest first. ``rejected`` exceed a limit of their own."""
     estimator = _Estimator([item for item in ingresses if key_of(item) not in rejected], secrets)
-    refusals = budget.over_budget(estimator.demands(), budget.output_budget())
+    refusals = budget.over_budget(estimator.demands(), budget.output_budget(percent))
     closed_demands = [
         budget.Demand(key_of(item), namespace_of(item), estimator.routes_size(item, protection.chosen))
         for item in ingresses
         if (key_of(item) in refusals or key_of(item) in rejected)
         and (protection := closed_paths.protection_of(item)).restricts_paths
     ]
-    unclosed = budget.over_budget(closed_demands, budget.output_budget())
+    unclosed = budget.over_budget(closed_demands, budget.output_budget(percent))
     return Admission(refusals, {key.namespace for key in unclosed})
 
 

@@ -29,6 +29,7 @@ class Cluster(msgspec.Struct, frozen=True):
     slices_of: SlicesOf
     rejected: frozenset[str] = frozenset()
     refused_hosts: frozenset[HostUse] = frozenset()
+    budget_percent: int = 100
 
 
 def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
@@ -102,7 +103,9 @@ def apply_budget(cluster: Cluster) -> tuple[Cluster, dict[ObjectKey, Fault]]:
     ingresses = managed_ingresses(cluster.ingresses, cluster.classes)
     too_large = {key_of(item) for item in ingresses if exceeded_limit(item)}
     refusals = _over_secret_budget(ingresses)
-    admission = ingress_budget.admit(ingresses, cluster.secrets, too_large | refusals.keys())
+    admission = ingress_budget.admit(
+        ingresses, cluster.secrets, too_large | refusals.keys(), cluster.budget_percent
+    )
     refusals, closed_namespaces = refusals | admission.refusals, admission.closed_namespaces
     closed_reason = "its namespace is far over its budget, with Ingresses that restrict access; remove some"
     errors = {

@@ -39,6 +39,7 @@ def refused_listener_owners(
     secrets: Mapping[ObjectKey, Object],
     *,
     shares_ports: bool,
+    percent: int = 100,
 ) -> dict[Owner, str]:
     """Returns the Gateways and ListenerSets that exceed a budget. Each comes with the key of its Gateway."""
     ports, sizes = [], []
@@ -59,23 +60,24 @@ def refused_listener_owners(
         sizes.append(
             budget.Demand(owner, owner.key.namespace, _LISTENER_BYTES * len(specs) + certificate_bytes)
         )
-    return budget.over_budget(sizes, budget.output_budget()) | budget.over_budget(ports, budget.port_budget())
+    refusals = budget.over_budget(sizes, budget.output_budget(percent))
+    return refusals | budget.over_budget(ports, budget.port_budget())
 
 
-def admit_routes(routes: Sequence[RouteDemand]) -> tuple[dict[int, str], set[int]]:
+def admit_routes(routes: Sequence[RouteDemand], percent: int = 100) -> tuple[dict[int, str], set[int]]:
     """Applies the budget to routes, the oldest first.
 
     Returns the indexes of the refused routes with the reason, and of those for which not even the closed
     rules fit. If such a route is protected, all routes of its namespace are refused and left out.
     """
     demands = [_demand(index, route.namespace, route.attachments) for index, route in enumerate(routes)]
-    refusals = budget.over_budget(demands, budget.output_budget())
+    refusals = budget.over_budget(demands, budget.output_budget(percent))
     # Only now is it affordable to look at each match on each host.
     admitted = [demand for demand in demands if demand.key not in refusals]
     repeated = _repeated_choice_sizes({demand.key: routes[demand.key].attachments for demand in admitted})
     refusals |= budget.over_budget(
         (demand._replace(own=demand.own + repeated[demand.key]) for demand in admitted),
-        budget.output_budget(),
+        budget.output_budget(percent),
     )
     closed_rules = {index: routes[index].closed_rules() for index in refusals}
     closed_demands = (
@@ -85,7 +87,7 @@ def admit_routes(routes: Sequence[RouteDemand]) -> tuple[dict[int, str], set[int
         for index, route in enumerate(routes)
         if index in refusals
     )
-    left_out = set(budget.over_budget(closed_demands, budget.output_budget()))
+    left_out = set(budget.over_budget(closed_demands, budget.output_budget(percent)))
     reasons = {
         routes[index].namespace: refusals[index]
         for index in sorted(left_out)

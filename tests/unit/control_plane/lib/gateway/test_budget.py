@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.api import memo
 from control_plane.api.meta import Object, ObjectKey, name_of
-from control_plane.lib.gateway import gateway_api, ingress, ingress_budget, limits
+from control_plane.lib.gateway import budget, gateway_api, ingress, ingress_budget, limits
 from control_plane.lib.gateway.model import Plan, merge_plans
 from control_plane.node.gateway import haproxy_config
 from tests.support import gateways
@@ -328,3 +328,25 @@ def test_namespace_fits_as_many_ingresses_as_the_manual_says(target, count):
         items[-1]["spec"]["tls"] = [{"hosts": [host], "secretName": host}]
         secrets[ObjectKey("default", host)] = {"data": {"tls.crt": "x" * 4800}}
     assert not ingress_budget.admit(items, secrets, set()).refusals
+
+
+def test_percentage_of_the_cluster_budget_refuses_the_newest_objects_of_the_largest_namespace(small_budget):
+    paths = {f"/{number}": "a" for number in range(100)}
+    ingresses = (
+        *(gateways.ingress(f"i{n}", f"h{n}.example", paths, age=9 - n) for n in range(5)),
+        gateways.ingress("small", "small.example", {"/": "a"}, namespace="other"),
+    )
+    hosts = tuple(f"h{number}.example" for number in range(16))
+    routes = [route(f"r{n}", rule("a", path=f"/{n}"), hosts=hosts) for n in range(10)]
+    refused = {}
+    for percent in (100, 3):
+        cluster = gateways.cluster(SHARED, *routes, services={"a": []}, budget_percent=percent)
+        plan = ingress.compile_ingresses(
+            ingress.Cluster(
+                ingresses, CLASSES, cluster.services, {}, cluster.slices_of, budget_percent=percent
+            )
+        )
+        faults = (*plan.faults, *gateway_api.build_plan(cluster).over_budget)
+        refused[percent] = {name_of(fault.about) for fault in faults if budget.NODE_REASON in fault.message}
+    assert not refused[100]
+    assert {"i4", "r9"} <= refused[3] and not {"i0", "r0", "small", "web"} & refused[3]
