@@ -1,13 +1,16 @@
 """Reconciles a node's HAProxy with the API.
 
 A change of endpoints updates only the servers of their Service. Other changes compile all objects again.
+Until HAProxy has loaded the result, ``EndpointUpdater`` keeps the servers of the old configuration current.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
+import math
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,6 +38,7 @@ from control_plane.client.rest import Client
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.gateway import (
+    budget,
     gateway_api,
     host_claims,
     ingress,
@@ -44,7 +48,7 @@ from control_plane.lib.gateway import (
 from control_plane.lib.gateway.conditions_and_precedence import sort_key
 from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES
-from control_plane.lib.gateway.model import Plan, content_hash, merge_plans, short_hash
+from control_plane.lib.gateway.model import Fault, Plan, content_hash, merge_plans, short_hash
 from control_plane.lib.gateway.nginx import body_limit
 from control_plane.node.gateway import haproxy_config, haproxy_process, rejected_objects, used_ports
 from control_plane.node.gateway.cached_fields import (
@@ -55,13 +59,22 @@ from control_plane.node.gateway.cached_fields import (
     strip_service,
 )
 from control_plane.node.gateway.configuration import Configuration, TrackedServices
-from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
+from control_plane.node.gateway.endpoint_updater import EndpointUpdater
+from control_plane.node.gateway.haproxy_process import (
+    ConfigRejected,
+    ConfigTooLarge,
+    HAProxyError,
+    NotEnoughMemory,
+    Process,
+)
+from control_plane.node.gateway.node_budget import NodeBudget
 from control_plane.node.gateway.password_server import PasswordServer
 
 log = logging.getLogger(__name__)
 
 _RESYNC = 30.0
 _RETRY_SECONDS = 1.0
+_MEMORY_RETRY_SECONDS = 5.0
 _MIN_RELOAD_INTERVAL = 1.0
 _INITIAL_CERTIFICATE_WAIT = 5.0
 #: Every node records Events for this many Services of a namespace that has too many servers.
@@ -98,7 +111,13 @@ class Agent:
         self._slice_informer.add_index("service", index_slice_by_service)
         self._namespace_informer = informers.informer(NAMESPACES, transform=strip_namespace)
         self.gateway_api_informers = Kinds(client, informers, clock, self._enqueue_sync)
+        self._endpoint_updater = EndpointUpdater(
+            process, self._service_informer.lister.get_by_key, self._snapshot_slices, clock
+        )
+        self._budget = NodeBudget(clock, recorder.event)
         self.password_server = PasswordServer(settings.password_socket)
+        self._compiled_passwords: dict[str, dict[str, str]] = {}
+        self._applied_passwords: dict[str, dict[str, str]] = {}
         self.secret_watches = ObjectWatches(client, SECRETS, clock, self._on_certificates)
         self.config_map_watches = ObjectWatches(client, CONFIG_MAPS, clock, self._on_certificates)
         for informer in (self._ingress_informer, self._ingress_class_informer):
@@ -126,10 +145,11 @@ class Agent:
         """The Services that have changed, or whose endpoints have, since the last sync began."""
         self._server_caps: dict[str, int] = {}
         self._server_slots: haproxy_config.Slots = {}
-        self._applied_server_slots: haproxy_config.Slots | None = None
+        """The slots of the last configuration that was applied."""
         self._last_reload_time = -_MIN_RELOAD_INTERVAL
         self._default_certificate = b""
         self._applied_config_id = ""
+        self._is_short_of_memory = False
         self.sync_error = "not synced yet"
 
     def _enqueue_sync(self, _: Object) -> None:
@@ -148,6 +168,7 @@ class Agent:
     def _on_slice(self, item: Object) -> None:
         if name := labels_of(item).get(SERVICE_NAME):
             self._changed_endpoints.add(key := ObjectKey(namespace_of(item), name))
+            self._endpoint_updater.mark_changed(key)
             self._enqueue_relevant_changes([key])
 
     def _enqueue_relevant_changes(self, services: Iterable[ObjectKey]) -> None:
@@ -190,6 +211,13 @@ class Agent:
             self._namespace_informer,
         ):
             await informer.wait_for_sync()
+        # This comes first, because the process may run out of memory whenever it compiles the objects.
+        await self._endpoint_updater.reconcile("sync")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._endpoint_updater.run(), name="endpoint-updater")
+            await self._run_syncs()
+
+    async def _run_syncs(self) -> None:
         await self.gateway_api_informers.wait_for_sync()
         self._watch_certificates()
         # Without this wait, the first sync would briefly remove the running HAProxy's certificates.
@@ -211,10 +239,13 @@ class Agent:
             uid_of(item)
         ] != _effective_generation(item)
 
-    async def _build_routing_plan(self, items: Iterable[_Item], excluded_items: Sequence[_Item] = ()) -> Plan:
+    async def _build_routing_plan(
+        self, items: Iterable[_Item], excluded_items: Sequence[_Item], budget_percent: int
+    ) -> Plan:
         """Compiles the given Ingresses, Gateways, ListenerSets and routes, and closes the excluded ones.
 
-        This can take seconds, so a thread does it, from a snapshot of the caches.
+        This can take seconds, so a thread does it, from a snapshot of the caches. The plan's faults are only
+        those that ``budget_percent`` causes, because the controller manager reports the others.
         """
         COMPILATIONS.inc()
         by_kind: dict[GroupVersionResource, list[Object]] = {
@@ -238,6 +269,7 @@ class Agent:
             secrets,
             slices_of,
             rejected_uids,
+            budget_percent=budget_percent,
         )
         gateways = gateway_api.Cluster(
             objects={
@@ -254,16 +286,20 @@ class Agent:
             has_exclusive_hosts=ingress_classes.read(classes).exclusive_hosts,
             ingress_ports=ingress_classes.read(classes).ports,
             reserved_ports=ingress_classes.read(classes).reserved_ports,
+            budget_percent=budget_percent,
         )
 
         def compile_objects() -> Plan:
             refused = host_claims.decide(
                 ingresses.ingresses, classes, gateways.objects, namespaces, is_balanced=is_balanced
             ).refused
-            return merge_plans(
-                ingress.compile_ingresses(msgspec.structs.replace(ingresses, refused_hosts=refused)),
-                gateway_api.build_plan(msgspec.structs.replace(gateways, refused_hosts=refused)).plan,
+            plan = ingress.compile_ingresses(msgspec.structs.replace(ingresses, refused_hosts=refused))
+            outcome = gateway_api.build_plan(msgspec.structs.replace(gateways, refused_hosts=refused))
+            faults = (
+                *_node_refusals(plan.faults, {"apiVersion": INGRESSES.api_version, "kind": INGRESSES.kind}),
+                *_node_refusals(outcome.over_budget, {"apiVersion": GATEWAYS.api_version}),
             )
+            return msgspec.structs.replace(merge_plans(plan, outcome.plan), faults=faults)
 
         return await asyncio.to_thread(compile_objects)
 
@@ -277,20 +313,32 @@ class Agent:
         Raises: ConfigRejected, for any error that an object may have caused; OSError.
         """
         with _treat_errors_as_rejection():
-            plan = await self._build_routing_plan(items, excluded_items)
+            plan = await self._build_routing_plan(items, excluded_items, self._budget.percent)
         self._enqueue_relevant_changes(self._changed_services | self._changed_endpoints)
         self._gateway_ports = {frontend.port for frontend in plan.frontends}
         plan = self._drop_frontends_on_occupied_ports(plan)
-        self.password_server.password_hashes = plan.passwords
+        self._compiled_passwords = plan.passwords
+        # The old configuration may use other Secrets, and serves until the new one is loaded.
+        self.password_server.password_hashes = self._applied_passwords | plan.passwords
         if kube_system := self._namespace_informer.lister.get("kube-system"):
             self._settings = msgspec.structs.replace(
                 self._settings, cluster_id=short_hash(uid_of(kube_system))
             )
         with _treat_errors_as_rejection():
-            return await asyncio.to_thread(self._render_plan, plan, self._server_slots)
+            return await asyncio.to_thread(self._render_plan, plan, self._budget.percent)
 
-    def _render_plan(self, plan: Plan, old_slots: haproxy_config.Slots) -> Configuration:
-        return Configuration(plan, old_slots, self._settings, self._default_certificate)
+    def _render_plan(self, plan: Plan, budget_percent: int) -> Configuration:
+        return Configuration(
+            plan, self._server_slots, self._settings, self._default_certificate, budget_percent
+        )
+
+    async def _trial_files(
+        self, items: Iterable[_Item], excluded_items: Sequence[_Item], budget_percent: int
+    ) -> haproxy_config.Files:
+        """Compiles files that will not be installed. Raises: ConfigRejected, ConfigTooLarge."""
+        with _treat_errors_as_rejection():
+            plan = await self._build_routing_plan(items, excluded_items, budget_percent)
+            return (await asyncio.to_thread(self._render_plan, plan, budget_percent)).files
 
     def _is_compiled(self) -> bool:
         """Whether nothing but endpoints has changed since the last compilation."""
@@ -305,8 +353,10 @@ class Agent:
         self._changed_endpoints.clear()
         if services:
             slices_of = self._snapshot_slices(services)
+            self._configuration = None  # An error would leave it half updated.
             with _treat_errors_as_rejection():
                 await asyncio.to_thread(configuration.update_endpoints, services, self._services, slices_of)
+            self._configuration = configuration
         return await self._apply(configuration)
 
     def _report_server_caps(self, configuration: Configuration) -> None:
@@ -331,19 +381,27 @@ class Agent:
                     self._recorder.event(involved_object, "Warning", "TooManyEndpoints", message)
 
     async def reconcile(self, _: str) -> float | None:
+        self._needs_compilation |= self._budget.restore_if_due(self._haproxy_process.current_usage)
         try:
             if self._configuration is not None and self._is_compiled():
-                with contextlib.suppress(ConfigRejected):
+                with contextlib.suppress(ConfigRejected, ConfigTooLarge):
                     return await self._sync_endpoints(self._configuration)
             return await self._sync_all()
+        except NotEnoughMemory as error:
+            self.sync_error = f"HAProxy keeps its last configuration, because {error}"
+            if not self._is_short_of_memory:  # The sizes in the message keep changing.
+                log.error("%s", self.sync_error)
+            self._is_short_of_memory = True
+            return _MEMORY_RETRY_SECONDS
         except (HAProxyError, subprocesses.CommandError, OSError) as error:
-            self._applied_server_slots = None
+            self._endpoint_updater.running_slots = None
             if self.sync_error != str(error):
                 log.warning("%s; trying again", error)
             self.sync_error = str(error)
             return _RETRY_SECONDS
 
     async def _sync_all(self) -> float:
+        self._endpoint_updater.take_over()
         self._needs_compilation, self._configuration = False, None
         self._changed_services.clear()
         self._changed_endpoints.clear()
@@ -366,16 +424,41 @@ class Agent:
             return min(await self._sync_haproxy(valid_items, all_items), _RETRY_SECONDS)
 
     async def _sync_haproxy(self, items: Sequence[_Item], all_items: Sequence[_Item]) -> float:
-        self._configuration = await self._compile(items, _excluded_items(all_items, items))
+        """Compiles and applies the objects, with smaller budgets if they do not fit into memory."""
+        excluded_items = _excluded_items(all_items, items)
+        try:
+            return await self._compile_and_apply(items, excluded_items)
+        except ConfigTooLarge as error:
+            # The search needs the memory of the large configuration, which the traceback refers to.
+            self._configuration, too_large = None, ConfigTooLarge(error.unit, error.need)
+        if not await self._budget.reduce(functools.partial(self._measure_usage, items, excluded_items)):
+            raise too_large
+        log.warning("using %d %% of the cluster's budget, because %s", self._budget.percent, too_large)
+        return await self._compile_and_apply(items, excluded_items)
+
+    async def _measure_usage(
+        self, items: Sequence[_Item], excluded_items: Sequence[_Item], budget_percent: int
+    ) -> float:
+        try:
+            files = await self._trial_files(items, excluded_items, budget_percent)
+        except ConfigRejected:
+            return 0.0  # The search for invalid objects follows.
+        except ConfigTooLarge:
+            return math.inf
+        return await self._haproxy_process.measure_usage(files)
+
+    async def _compile_and_apply(self, items: Sequence[_Item], excluded_items: Sequence[_Item]) -> float:
+        self._configuration = await self._compile(items, excluded_items)
         self._compiled_generations = {_uid_and_generation(obj) for _, obj in items}
-        return await self._apply(self._configuration)
+        return await self._sync_endpoints(self._configuration)
 
     async def _apply(self, configuration: Configuration) -> float:
-        self._report_server_caps(configuration)
-        self._server_slots = configuration.slots
-        delay = await self._apply_files(configuration.files)
+        delay = await self._apply_files(configuration.files, configuration.slots)
         if delay == _RESYNC:
+            self._report_server_caps(configuration)
+            self._budget.report(configuration.faults)
             self._accepted_generations = self._compiled_generations
+            self.password_server.password_hashes = self._applied_passwords = self._compiled_passwords
         return delay
 
     def _objects_to_compile(self) -> list[_Item]:
@@ -407,12 +490,10 @@ class Agent:
 
         async def validation_error(candidates: Sequence[_Item]) -> str:
             try:
-                with _treat_errors_as_rejection():
-                    plan = await self._build_routing_plan(candidates, excluded_items)
-                    configuration = await asyncio.to_thread(self._render_plan, plan, {})
+                files = await self._trial_files(candidates, excluded_items, self._budget.percent)
             except ConfigRejected as error:
                 return str(error)
-            return await self._haproxy_process.validation_error(configuration.files)
+            return await self._haproxy_process.validation_error(files)
 
         def items_to_postpone(rejected_item: _Item, unchecked_items: Sequence[_Item]) -> list[_Item]:
             namespace = namespace_of(rejected_item[1])
@@ -460,27 +541,35 @@ class Agent:
         )
         return msgspec.structs.replace(plan, frontends=usable_frontends)
 
-    async def _apply_files(self, desired_files: haproxy_config.Files) -> float:
-        """Installs the files, then updates HAProxy, which may be down because of the old files."""
-        wait_seconds = self._last_reload_time + _MIN_RELOAD_INTERVAL - self._clock.monotonic()
-        if wait_seconds > 0 and desired_files.generation != self._applied_config_id:
-            return wait_seconds
-        await self._haproxy_process.install_config(desired_files)
-        if await self._haproxy_process.running_config_id() != desired_files.generation:
-            await self._haproxy_process.reload(desired_files.generation)
-            self._last_reload_time = self._clock.monotonic()
-            log.info("HAProxy loaded a new configuration, %s", desired_files.generation)
-        elif self._applied_server_slots != self._server_slots:
-            await self._haproxy_process.send_commands(
-                haproxy_config.runtime_api_commands(self._applied_server_slots, self._server_slots)
-            )
-        if desired_files.generation != self._applied_config_id:
-            await self._haproxy_process.stop_surplus_processes()
-        self._applied_config_id, self._applied_server_slots, self.sync_error = (
-            desired_files.generation,
-            self._server_slots,
-            "",
-        )
+    async def _apply_files(self, desired_files: haproxy_config.Files, slots: haproxy_config.Slots) -> float:
+        """Updates HAProxy. Files that do not fit are not installed, so it can always restart."""
+        process, updater, generation = self._haproxy_process, self._endpoint_updater, desired_files.generation
+        if generation != self._applied_config_id:
+            updater.take_over()
+            if (wait_seconds := self._last_reload_time + _MIN_RELOAD_INTERVAL - self._clock.monotonic()) > 0:
+                return wait_seconds
+        try:
+            needs_reload = await process.running_config_id() != generation
+        except HAProxyError:
+            async with updater.lock:  # HAProxy may be down because of the old files.
+                await process.install_config(desired_files)
+            raise
+        if needs_reload and not await process.prepare_reload(desired_files):
+            return _RETRY_SECONDS
+        async with updater.lock:
+            await process.install_config(desired_files)
+            self._server_slots, slots_before, updater.running_slots = slots, updater.running_slots, None
+            slots = await updater.catch_up(slots, self._changed_endpoints)
+            if needs_reload:
+                await process.reload(generation)
+                self._last_reload_time = self._clock.monotonic()
+                log.info("HAProxy loaded a new configuration, %s", generation)
+            elif slots_before != slots:
+                await process.send_commands(haproxy_config.runtime_api_commands(slots_before, slots))
+            updater.stand_by(slots, self._changed_endpoints)
+        if needs_reload or generation != self._applied_config_id:
+            await process.stop_surplus_processes()
+        self._applied_config_id, self._is_short_of_memory, self.sync_error = generation, False, ""
         return _RESYNC
 
 
@@ -489,8 +578,16 @@ def _treat_errors_as_rejection() -> Iterator[None]:
     """Treats any error in compiling objects like a rejection by HAProxy, so that its cause is left out."""
     try:
         yield
+    except MemoryError as error:
+        raise ConfigTooLarge("gateway", "compiling it takes more than is free") from error
     except Exception as error:
         raise ConfigRejected(f"the configuration cannot be written: {error!r}") from error
+
+
+def _node_refusals(faults: Iterable[Fault], type_fields: Object) -> Iterator[Fault]:
+    for fault in faults:
+        if fault.reason == "Refused" and budget.NODE_REASON in fault.message:
+            yield msgspec.structs.replace(fault, about={**fault.about, **type_fields})
 
 
 def _excluded_items(all_items: Sequence[_Item], included_items: Sequence[_Item]) -> list[_Item]:

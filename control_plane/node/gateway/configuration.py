@@ -39,7 +39,9 @@ class Configuration:
         old_slots: haproxy_config.Slots,
         settings: haproxy_config.Settings,
         default_certificate: bytes,
+        budget_percent: int = 100,
     ) -> None:
+        self._budget_percent, self.faults = budget_percent, plan.faults
         self._plan, self._settings, self._default_certificate = plan, settings, default_certificate
         self.backends = list(plan.backends)
         self._positions: dict[ObjectKey, list[int]] = {}
@@ -47,7 +49,7 @@ class Configuration:
         for position, backend in enumerate(self.backends):
             if backend.source is not None:
                 self._positions.setdefault(backend.source.service, []).append(position)
-        self.caps = haproxy_config.server_caps(self.backends)
+        self.caps = haproxy_config.server_caps(self.backends, self._budget_percent)
         self.slots = haproxy_config.assign_server_slots(old_slots, self.backends, self.caps)
         self.files = haproxy_config.render(plan, self.slots, settings, default_certificate)
 
@@ -72,7 +74,7 @@ class Configuration:
             assert port is not None
             endpoints = resolver.backend(service, port).endpoints
             self.backends[position] = msgspec.structs.replace(backend, endpoints=endpoints)
-        old_caps, self.caps = self.caps, haproxy_config.server_caps(self.backends)
+        old_caps, self.caps = self.caps, haproxy_config.server_caps(self.backends, self._budget_percent)
         backends = [self.backends[position] for position in positions]
         backends = backends if self.caps == old_caps else self.backends
         new_slots = haproxy_config.assign_server_slots(self.slots, backends, self.caps)

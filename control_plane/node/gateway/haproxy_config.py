@@ -26,6 +26,8 @@ from control_plane.lib.gateway.nginx import body_limit, paths, subrequests
 from control_plane.node.gateway import bind_lines, frontends, ingress_certificates, ingress_port
 
 CONFIG = "haproxy.cfg"
+SOURCES = "backend-sources.list"
+"""The Service port of each backend, for ``installed_servers``. HAProxy does not read it."""
 DEFAULT_CERTIFICATE = f"{ingress_certificates.SELF_SIGNED}.pem"
 _MIN_SLOTS = 4
 _REWRITE_BYTES = 5120
@@ -85,13 +87,13 @@ def assign_server_slots(
     }
 
 
-def server_caps(backends: Sequence[Backend]) -> dict[str, int]:
+def server_caps(backends: Sequence[Backend], budget_percent: int = 100) -> dict[str, int]:
     """Returns how many endpoints each backend may use, for the namespaces that have too many servers."""
     counts: dict[str, list[int]] = {}
     for backend in backends:
         counts.setdefault(backend.name.partition("_")[0], []).append(len(backend.endpoints))
     totals = (min(sum(sizes), limits.NAMESPACE_SERVERS) for sizes in counts.values())
-    share = budget.fair_share(totals, limits.CLUSTER_SERVERS)
+    share = budget.fair_share(totals, budget.cluster_servers(budget_percent))
     return {
         namespace: max(budget.fair_share(sizes, share), _MIN_SLOTS)
         for namespace, sizes in counts.items()
@@ -107,6 +109,13 @@ def _assign_backend_slots(
     )
     # Shrink late, because spare slots cost less than a reload.
     size = len(old_slots) if size <= len(old_slots) <= 4 * size else size
+    return fill_slots(old_slots, desired_endpoints, size)
+
+
+def fill_slots(
+    old_slots: Sequence[Endpoint | None], desired_endpoints: Sequence[Endpoint], size: int
+) -> tuple[Endpoint | None, ...]:
+    """Returns ``size`` slots with as many of the endpoints as fit. Those that have a slot keep it."""
     retained_endpoints = set(desired_endpoints).intersection(old_slots[:size])
     slots = [endpoint if endpoint in retained_endpoints else None for endpoint in old_slots[:size]] + [
         None
@@ -122,6 +131,11 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
     """
     common_files = {
         DEFAULT_CERTIFICATE: default_certificate,
+        SOURCES: _encode_ascii_lines(
+            f"{backend.name} {' '.join(backend.source.service)} {backend.source.port}"
+            for backend in plan.backends
+            if backend.source is not None
+        ),
         **{f"{certificate.name}.pem": certificate.pem for certificate in plan.certificates},
         **{f"{bundle.name}.pem": bundle.pem for bundle in plan.authorities},
         **{f"{bundle.name}.crl": bundle.crl for bundle in plan.authorities if bundle.crl},
@@ -326,7 +340,11 @@ def _render_config(
 
 def _server_lines(backend: Backend, slots: Sequence[Endpoint | None], settings: Settings) -> Iterator[str]:
     options = _server_options(backend, settings)
-    return (f"    server s{number} {_server_address(slot)}{options}" for number, slot in enumerate(slots))
+    return (server_line(number, slot, options) for number, slot in enumerate(slots))
+
+
+def server_line(number: int, endpoint: Endpoint | None, options: str) -> str:
+    return f"    server s{number} {_server_address(endpoint)}{options}"
 
 
 def replace_servers(files: Files, backends: Iterable[Backend], slots: Slots, settings: Settings) -> Files:

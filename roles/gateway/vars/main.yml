@@ -24,3 +24,5 @@ __gateway_unit:
   service:
     - StateDirectory={{ __gateway_state_name }}
     - StateDirectoryMode=0700
+    # It measures HAProxy's processes, which `invisible` would hide because they have a capability.
+    - ProtectProc=default

@@ -96,6 +96,8 @@ class IngressEnvironment:
         self._health_port = free_port()
         self._pod_indexes = iter(_PODS)
         self.ports = 80, 443
+        self.command_prefixes: dict[str, list[str]] = {}
+        """The words to put before the commands ``gateway`` and ``haproxy``."""
 
     def start(self, *flags: str) -> None:
         """``flags`` are additional controller manager flags."""
@@ -164,15 +166,26 @@ class IngressEnvironment:
         with (self.directory / f"{name}.log").open("ab") as log:
             environment = {**os.environ, "PYTHONPATH": str(_ROOT)}
             started = subprocess.Popen(
-                command, cwd=_ROOT, stdout=log, stderr=log, env=environment, start_new_session=True
+                [*self.command_prefixes.get(name, ()), *command],
+                cwd=_ROOT,
+                stdout=log,
+                stderr=log,
+                env=environment,
+                start_new_session=True,
             )
         # HAProxy's master process forgets a SIGTERM that it receives together with a reload command.
         self._cleanup.callback(_stop_process_group, started, is_graceful="haproxy" not in command)
         return started
 
     def gateway_metrics(self) -> str:
+        return self._ask_gateway("/metrics")
+
+    def gateway_health(self) -> str:
+        return self._ask_gateway("/healthz")
+
+    def _ask_gateway(self, path: str) -> str:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._health_port, 10)) as connection:
-            connection.request("GET", "/metrics")
+            connection.request("GET", path)
             return connection.getresponse().read().decode()
 
     def log(self, name: str) -> str:

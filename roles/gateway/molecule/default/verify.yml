@@ -37,6 +37,14 @@
       changed_when: false
       failed_when: __process.stdout_lines | map('trim') | list != ['gateway', '0000000000000400']
 
+    - name: Check that the gateway can see HAProxy's processes, whose memory it measures
+      ansible.builtin.shell: |
+        gateway=$(systemctl show --property=MainPID --value gateway)
+        haproxy=$(systemctl show --property=MainPID --value gateway-haproxy)
+        nsenter --mount --target "$gateway" setpriv --reuid gateway --regid gateway --clear-groups \
+          test -w "/proc/$haproxy/oom_score_adj"
+      changed_when: false
+
     - name: Check that other users cannot read the files
       ansible.builtin.command: find /var/lib/gateway /run/gateway-haproxy -perm /077 -not -type l
       register: __loose

@@ -8,8 +8,8 @@ import pytest
 
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import gateway_api, ingress, limits
-from control_plane.lib.gateway.model import merge_plans
-from control_plane.node.gateway import haproxy_config
+from control_plane.lib.gateway.model import Endpoint, merge_plans
+from control_plane.node.gateway import haproxy_config, installed_servers
 from control_plane.node.gateway.configuration import Configuration
 from tests.support import gateways
 from tests.unit.control_plane.lib.gateway.ingresses import CLASSES
@@ -51,6 +51,26 @@ def test_updated_files_equal_those_of_a_full_compilation(monkeypatch, servers):
         changed = configuration.affected_services({ObjectKey("default", name)})
         configuration.update_endpoints(changed, cluster.services, cluster.slices_of)
         assert configuration.files == Configuration(plan, before, SETTINGS, b"").files
+
+
+def test_installed_files_are_updated_as_a_compilation_would_within_their_slots():
+    generator, pods = random.Random(1), {name: [("10.0.0.1", 80)] for name in "abc"}
+    plan = compile_cluster(pods)[1]
+    first = Configuration(plan, {}, SETTINGS, b"")
+    slots, files = first.slots, first.files.contents
+    config = files[haproxy_config.CONFIG]
+    for _ in range(60):
+        name, prefix = generator.choice("abc"), generator.choice(("10.0.0.", "fd00::"))
+        endpoints = [Endpoint(f"{prefix}{n}", 80) for n in generator.sample(range(9), generator.randrange(7))]
+        sources = installed_servers.read_sources(files[haproxy_config.SOURCES], {ObjectKey("default", name)})
+        update = installed_servers.update_servers(config, sources, lambda _, endpoints=endpoints: endpoints)
+        assert all(slots[backend] == old for backend, old in update.before.items())
+        slots, config = {**slots, **update.after}, update.config
+        assert sources
+        for backend in sources:
+            used = set(filter(None, slots[backend]))
+            assert used <= set(endpoints) and len(used) == min(len(endpoints), 4)
+        assert config == haproxy_config.render(plan, slots, SETTINGS, b"").contents[haproxy_config.CONFIG]
 
 
 def test_only_the_changed_service_is_read_and_rendered(monkeypatch):
