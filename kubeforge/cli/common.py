@@ -162,7 +162,7 @@ def print_lines(lines: Iterable[str]) -> None:
 def exit_declined(what: str) -> NoReturn:
     """Exit with the code of Ctrl-C after the user has declined a prompt."""
     console.print(f"Cancelled: {what}.")
-    raise typer.Exit(130)
+    raise typer.Exit(error_reporting.Answer.DECLINED)
 
 
 def confirm(risks: errors.UnconfirmedChange) -> None:

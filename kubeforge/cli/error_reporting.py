@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import errno
 import os
 import shlex
@@ -24,6 +25,13 @@ except ImportError:  # older Typer releases, which a project under test may requ
 
 INTERRUPTED = 130
 
+
+class Answer(enum.IntEnum):
+    """Tells a declined prompt from Ctrl-C, which has the same exit code."""
+
+    DECLINED = INTERRUPTED
+
+
 # Tables are not truncated in a pipe or file.
 console = output.Console(width=None if sys.stdout.isatty() else 240)
 stderr = output.Console(stderr=True)
@@ -38,9 +46,9 @@ def report_outcome(call: Callable[[], object]) -> int:
     """Call an application, report its error if it has one, and return the exit code."""
     try:
         code = call()
-        if code == INTERRUPTED:  # Typer turns Ctrl-C into this code by itself
+        if code == INTERRUPTED and code is not Answer.DECLINED:  # Typer turns Ctrl-C into this code
             return _report_interrupt()
-        return code if isinstance(code, int) else 0
+        return int(code) if isinstance(code, int) else 0
     except errors.ConvergeError as error:
         _print_error(error)
         if error.output_excerpt:

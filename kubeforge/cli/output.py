@@ -40,8 +40,14 @@ def echo(message: object, *, nl: bool = True, err: bool = False) -> None:
 
 
 def confirm(question: str) -> bool:
-    """Ask a yes-or-no question."""
-    return typer.confirm(terminal.escape(question))
+    """Ask a yes-or-no question. The end of the input, as in a script, means no."""
+    try:
+        return typer.confirm(terminal.escape(question))
+    except typer.Abort as error:
+        if not isinstance(error.__context__, EOFError):
+            raise
+        echo("\nhint: the input ended without an answer; confirm with --yes", err=True)
+        return False
 
 
 class Format(enum.StrEnum):

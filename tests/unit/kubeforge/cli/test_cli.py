@@ -103,6 +103,16 @@ def test_unreachable_control_plane_is_not_mistaken_for_no_cluster(
             assert "check that the machine is running" in stderr
 
 
+def test_a_question_without_input_suggests_the_flag(working_directory, capsys, monkeypatch) -> None:
+    main.run(["init"])
+    states.write_atomic(working_directory / ".kubeforge/my-cluster/pki/ca.crt", "a cluster's")
+    monkeypatch.setattr("sys.stdin", io.StringIO(""))
+    assert main.run(["down"]) == 130
+    printed = capsys.readouterr()
+    assert "--yes" in printed.err and "resume" not in printed.err
+    assert "Cancelled: nothing was removed." in printed.out
+
+
 def test_declining_down_confirmation_removes_nothing(
     working_directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
