@@ -77,6 +77,8 @@ def add_role_changes(disruption: Disruption, lines_by_machine: Mapping[str, Sequ
             disruption.notes.append(
                 f"{unit} restarts on {list_names(names)}, which by itself stops no container"
             )
+    if names := [name for name, lines in lines_by_machine.items() if "stop gateway-haproxy" in lines]:
+        disruption.notes.append(f"Ingresses and Gateways are no longer served on {list_names(names)}")
 
 
 def add_os_updates(disruption: Disruption, inventory: inventories.Inventory) -> None:

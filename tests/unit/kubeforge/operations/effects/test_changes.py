@@ -70,6 +70,12 @@ def test_roles_report_drains_and_restarts() -> None:
     assert disruption.notes == ["containerd restarts on w3, which by itself stops no container"]
 
 
+def test_a_gateway_that_stops_is_noted() -> None:
+    disruption = Disruption()
+    changes.add_role_changes(disruption, {"w1": ["stop gateway-haproxy"], "w2": ["restart gateway-haproxy"]})
+    assert disruption.notes == ["Ingresses and Gateways are no longer served on w1"]
+
+
 def test_only_builtin_changes_that_concern_pods_need_an_assessment() -> None:
     disruption, change = Disruption(), builtin_objects.Change
     record_only = change(name="Node w1", action="label", patch={"metadata": {"annotations": {}}})
