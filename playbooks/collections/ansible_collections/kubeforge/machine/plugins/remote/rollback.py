@@ -21,6 +21,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 TREE = f"{releases.ROOT}/venv/pyvenv.cfg"
 READS = {
     "etcd": [],
+    "gateway-haproxy": [],  # The gateway reloads it, which keeps the connections.
     "haproxy": ["/etc/haproxy/haproxy.cfg"],
     "keepalived": ["/etc/keepalived/keepalived.conf"],
     "containerd": ["/etc/containerd/config.toml"],
