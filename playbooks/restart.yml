@@ -5,7 +5,7 @@
   gather_facts: false
   strategy: free
   tasks:
-    - name: Let the API server start with an empty datastore
+    - name: Give up the lost datastore, only with --start-empty
       kubeforge.machine.datastore:
         operation: abandon
         store: "{{ kubeforge_datastore | default('etcd') }}"

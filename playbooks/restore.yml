@@ -70,7 +70,7 @@
       kubeforge.machine.unit: {name: etcd}
       when: kubeforge_datastore == 'etcd'
 
-    - name: Adapt objects from another cluster
+    - name: Adapt the restored objects to this cluster
       kubeforge.machine.datastore:
         operation: change
         store: "{{ kubeforge_datastore }}"

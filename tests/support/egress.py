@@ -110,4 +110,6 @@ def main(action: str, inventory: str) -> None:
 
 
 if __name__ == "__main__":
+    if len(sys.argv) != 3 or sys.argv[1] not in ("restrict", "release"):
+        sys.exit(__doc__)
     main(*sys.argv[1:])

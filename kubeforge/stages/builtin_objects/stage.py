@@ -473,7 +473,8 @@ async def _patch_node(
 
 
 def _node_change(name: str, patch: Object) -> Change:
-    return Change(name=f"Node {name}", action="taint" if "spec" in patch else "label", patch=patch)
+    action = "label" if "spec" not in patch else "taint" if patch["spec"]["taints"] else "untaint"
+    return Change(name=f"Node {name}", action=action, patch=patch)
 
 
 def _join_sorted(names: Iterable[str]) -> str:
