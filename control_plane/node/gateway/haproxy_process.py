@@ -203,6 +203,9 @@ class Process:
         await self._validate(files)
         needed = haproxy_memory.needed_for_reload(self._validation_bytes)
         memory = haproxy_memory.unit_memory(self._master_pid)
+        # The files may have been validated before HAProxy started, when its limit was unknown.
+        if memory is not None and self._validation_bytes > (largest := max(memory.largest_process, 1)):
+            raise ConfigTooLarge("gateway-haproxy", f"it needs more than {largest >> 20} MiB")
         if memory is None or needed <= memory.available:
             return True
         if self._clock.monotonic() < self._reloaded_at + _DRAIN_SECONDS:

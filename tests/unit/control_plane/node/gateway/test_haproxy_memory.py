@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import AsyncMock
+
 import pytest
 
-from control_plane.node.gateway import agent, haproxy_memory
+from control_plane.lib.clock import FakeClock
+from control_plane.node.gateway import agent, haproxy_config, haproxy_memory, haproxy_process
 from control_plane.node.gateway.haproxy_process import ConfigTooLarge
 
 V2 = {"memory.current": "700\n", "memory.stat": "anon 400\nactive_file 100\ninactive_file 150\n"}
@@ -37,3 +41,18 @@ def test_largest_process_leaves_memory_for_an_equal_successor(limit):
 def test_failed_allocation_is_not_treated_as_an_invalid_object():
     with pytest.raises(ConfigTooLarge), agent._treat_errors_as_rejection():
         raise MemoryError
+
+
+@pytest.mark.parametrize("used", [20 << 20, 220 << 20])
+def test_files_that_were_validated_before_haproxy_started_are_held_to_its_limit(tmp_path, monkeypatch, used):
+    """After a reboot, the gateway can be ready first. Only ``ConfigTooLarge`` makes it reduce the budget."""
+    memory = haproxy_memory.UnitMemory(500 << 20, used)
+    monkeypatch.setattr(haproxy_memory, "unit_memory", {"7": memory}.get)
+    monkeypatch.setattr(haproxy_memory, "available_for_check", lambda: 400 << 20)
+    monkeypatch.setattr(haproxy_memory, "run_within", AsyncMock(return_value=250 << 20))
+    monkeypatch.setattr(haproxy_process, "_send_command", AsyncMock(return_value="7 master 0\n# workers\n"))
+    process = haproxy_process.Process(tmp_path, tmp_path / "admin", tmp_path / "master", FakeClock())
+    files = haproxy_config.Files("whole-budget", {haproxy_config.CONFIG: b""})
+    asyncio.run(process.install_config(files))
+    with pytest.raises(ConfigTooLarge, match="unit gateway-haproxy: it needs more than 173 MiB"):
+        asyncio.run(process.prepare_reload(files))
