@@ -13,7 +13,7 @@ from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway.model import Endpoint, ServicePort
 from control_plane.node.gateway import haproxy_config
 
-_SERVER = re.compile(r"^    server s(\d+) \[?([^\s\]]+)\]?:(\d+)( disabled)?(.*)$", re.MULTILINE)
+_SERVER = re.compile(r"^    server s(\d+) (\S++)( disabled)?(.*)", re.MULTILINE)
 
 
 class Update(NamedTuple):
@@ -50,8 +50,8 @@ def update_servers(
             continue
         text = section.decode()
         old_slots = tuple(
-            None if is_disabled else Endpoint(address, int(port))
-            for _, address, port, is_disabled, _ in _SERVER.findall(text)
+            None if is_disabled else _parse_endpoint(address)
+            for _, address, is_disabled, _ in _SERVER.findall(text)
         )
         slots = haproxy_config.fill_slots(old_slots, endpoints, len(old_slots))
         if slots != old_slots:
@@ -60,7 +60,12 @@ def update_servers(
     return Update(b"\nbackend ".join(sections), before, after)
 
 
+def _parse_endpoint(address: str) -> Endpoint:
+    host, _, port = address.rpartition(":")
+    return Endpoint(host.strip("[]"), int(port))
+
+
 def _with_slots(section: str, slots: Sequence[Endpoint | None]) -> str:
     return _SERVER.sub(
-        lambda line: haproxy_config.server_line(int(line[1]), slots[int(line[1])], line[5]), section
+        lambda line: haproxy_config.server_line(int(line[1]), slots[int(line[1])], line[4]), section
     )
