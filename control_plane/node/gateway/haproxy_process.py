@@ -211,12 +211,14 @@ class Process:
         if self._clock.monotonic() < self._reloaded_at + _DRAIN_SECONDS:
             return False
         sizes = {pid: haproxy_memory.private_bytes(pid) for pid in await self._list_old_processes()}
-        if needed > (available := memory.available + sum(sizes.values())):
+        if needed > (available := memory.limit - memory.used + sum(sizes.values())):
             raise NotEnoughMemory(
                 "gateway-haproxy",
                 f"a new process needs {needed >> 20} MiB, and the serving one with its connections leaves "
                 f"{max(available, 0) >> 20} of {memory.limit >> 20} MiB",
             )
+        if not sizes:  # Only a reload frees the heap that the serving process has kept after heavy traffic.
+            return True
         requests, missing = await self._open_requests(list(sizes)), needed - memory.available
         for pid in reversed(surplus_processes(requests, 0)):
             if missing > 0:

@@ -56,3 +56,19 @@ def test_files_that_were_validated_before_haproxy_started_are_held_to_its_limit(
     asyncio.run(process.install_config(files))
     with pytest.raises(ConfigTooLarge, match="unit gateway-haproxy: it needs more than 173 MiB"):
         asyncio.run(process.prepare_reload(files))
+
+
+@pytest.mark.parametrize(("used", "fits"), [(440 << 20, True), (490 << 20, False)])
+def test_a_reload_may_use_the_reserve_if_no_old_process_can_be_stopped(tmp_path, monkeypatch, used, fits):
+    """HAProxy can keep its heap after a traffic spike, and only a reload frees that."""
+    memory = haproxy_memory.UnitMemory(500 << 20, used)
+    monkeypatch.setattr(haproxy_memory, "unit_memory", {"7": memory}.get)
+    monkeypatch.setattr(haproxy_memory, "run_within", AsyncMock(return_value=10 << 20))
+    monkeypatch.setattr(haproxy_process, "_send_command", AsyncMock(return_value="7 master 0\n# workers\n"))
+    process = haproxy_process.Process(tmp_path, tmp_path / "admin", tmp_path / "master", FakeClock())
+    reload = process.prepare_reload(haproxy_config.Files("small", {haproxy_config.CONFIG: b""}))
+    if fits:
+        assert asyncio.run(reload)
+    else:
+        with pytest.raises(haproxy_process.NotEnoughMemory, match="leaves 10 of 500 MiB"):
+            asyncio.run(reload)
