@@ -29,7 +29,7 @@ class Machine:
 
     def call(self, program: str, *, check: bool = False, **params: Any) -> dict[str, Any]:
         """Runs one of the collection's programs, as its action does."""
-        protocol = programs._load_protocol_module()
+        protocol = programs._load_module("protocol")
         container = podman_containers.container_name(self._servers.name, "m")
         command = (*podman_containers.PODMAN, "exec", "-i", container, "python3", "-I", "-c", protocol.START)
         request = protocol.encode_request((program,), params, check=check).decode()
