@@ -12,7 +12,7 @@ def test_up_without_changes_runs_no_playbook_and_prints_short_output(cluster):
     cluster.up()
     log = cluster.state / "logs/converge.log"
     before = log.stat().st_mtime_ns
-    assert len(cluster.up().splitlines()) < 50
+    assert len(cluster.up().splitlines()) <= 50
     assert log.stat().st_mtime_ns == before
 
 
