@@ -137,12 +137,17 @@ def test_status_reports_an_interrupted_rollout_until_the_next_run(cluster: Clust
 
 def test_status_names_expired_certificates_and_up_replaces_them(cluster: Cluster) -> None:
     pki = "/etc/kubernetes/pki/etcd"
+    # A machine would renew the certificate by itself, so each starts its ten-minute pause just before.
+    postpone_renewal = (
+        "systemctl restart kubeforge-renewal && timeout 45 sh -c "
+        "'until systemctl show -p SubState kubeforge-renewal | grep -q auto-restart; do sleep 0.2; done'"
+    )
     expire = (
         f"cd {pki} && openssl x509 -x509toreq -in healthcheck-client.crt -signkey healthcheck-client.key | "
         "openssl x509 -req -CA ca.crt -CAkey ca.key -set_serial 1 -days 0 -out healthcheck-client.crt"
     )
     for name in CONTROL_PLANE:
-        cluster.on(name, f"{expire} && sleep 2")
+        cluster.on(name, f"{postpone_renewal} && {expire} && sleep 2")
     output = cluster.kubeforge("status", seconds=180, expect=8).stdout
     assert f"{pki}/healthcheck-client.crt on cp1" in output and "Renew them with: kubeforge up" in output
     assert "recover-etcd" not in output
