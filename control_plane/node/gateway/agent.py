@@ -192,11 +192,13 @@ class Agent:
         if await haproxy_process.installed_version() < body_limit.MINIMUM_VERSION:
             log.warning("this HAProxy has no Lua filters, so proxy-body-size does not limit chunked bodies")
             self._settings = msgspec.structs.replace(self._settings, has_filters=False)
-        self._default_certificate = self._haproxy_process.read_installed_file(
-            haproxy_config.DEFAULT_CERTIFICATE
-        ) or await subprocesses.run(
-            sys.executable, "-I", "-m", "control_plane.node.gateway.default_certificate"
-        )
+        pem = self._haproxy_process.read_installed_file(haproxy_config.DEFAULT_CERTIFICATE) or b""
+        # The key comes last. With a truncated file, HAProxy would reject every configuration.
+        if b"-----END " not in pem.partition(b"PRIVATE KEY-----")[2] or not pem.endswith(b"KEY-----\n"):
+            pem = await subprocesses.run(
+                sys.executable, "-I", "-m", "control_plane.node.gateway.default_certificate"
+            )
+        self._default_certificate = pem
         if self._haproxy_process.read_installed_file(haproxy_config.CONFIG) is None:
             await self._haproxy_process.install_config(
                 haproxy_config.render(Plan(), {}, self._settings, self._default_certificate)
