@@ -26,10 +26,27 @@
       delay: 1
 
     - name: Send a request through HAProxy, with TLS terminated at the API server
-      ansible.builtin.shell: for i in $(seq 24); do {{ ask }} && echo; done
+      ansible.builtin.command: "{{ ask }}"
+      register: __answer
+      changed_when: false
+      failed_when: __answer.stdout not in ['h2', 'h3']
+
+    # They stay open. Short ones could all go to one server while another load balancer's probe is connected to the other.
+    - name: Check that connections are spread over both servers
+      ansible.builtin.command:
+        argv:
+          - /usr/bin/python3
+          - -c
+          - |
+            import http.client, ssl
+            context = ssl.create_default_context(cafile="/etc/haproxy/kubernetes-ca.crt")
+            connections = [http.client.HTTPSConnection("{{ kubeforge_address }}", 6443, context=context, timeout=10) for _ in range(12)]
+            for connection in connections:
+                connection.request("GET", "/readyz")
+                print(connection.getresponse().read().decode())
       register: __answers
       changed_when: false
-      failed_when: __answers.stdout_lines | unique | sort != ['h2', 'h3']
+      failed_when: __answers.rc != 0 or __answers.stdout_lines | unique | sort != ['h2', 'h3']
 
     - name: Stop one server
       ansible.builtin.systemd_service: {name: readyz, state: stopped}
