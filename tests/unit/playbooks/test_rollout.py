@@ -113,18 +113,21 @@ class Machine:
             self.runs, self.restarts = self.config_on_disk(), self.restarts + 1
         return ""
 
-    def run_rollout_step(self, step: str, config: str) -> bool:
-        """What site.yml does for the service; return whether a change was held back."""
-        rollout_params = {"rollout": {"step": step}}
-        rollout.run(rollout_params | {"operation": "begin"}, False)
-        entry = {
-            "dest": str(self.unit),
-            "content": base64.b64encode(render_unit(str(self.program), {"config": config}).encode()),
+    def file_entry(self, path: Path, text: str) -> dict[str, Any]:
+        return {
+            "dest": str(path),
+            "content": base64.b64encode(text.encode()),
             "mode": f"{self.unit.stat().st_mode & 0o777:o}",
             "owner": getpass.getuser(),
             "group": grp.getgrgid(os.getegid()).gr_name,
             "secret": False,
         }
+
+    def run_rollout_step(self, step: str, config: str) -> bool:
+        """What site.yml does for the service; return whether a change was held back."""
+        rollout_params = {"rollout": {"step": step}}
+        rollout.run(rollout_params | {"operation": "begin"}, False)
+        entry = self.file_entry(self.unit, render_unit(str(self.program), {"config": config}))
         files_result = files.run(
             rollout_params | {"files": [entry], "directories": [], "absent": [], "tidy": []}, False
         )
@@ -178,6 +181,31 @@ def test_service_that_is_down_gets_new_config_immediately(machine: Machine) -> N
     machine.runs = "crash"
     assert not machine.run_rollout_step("hold", "new")
     assert machine.runs == "new"
+
+
+@pytest.mark.parametrize(
+    "path", [f"{NAME}.service.d/own.conf", "second.service", "second.service.d/own.conf"]
+)
+@pytest.mark.parametrize(
+    "state",
+    [{"UnitFileState": "bad"}, *({"LoadState": state} for state in ("error", "bad-setting", "masked"))],
+)
+def test_unit_that_systemd_cannot_read_is_repaired_while_other_files_are_deferred(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, path: str, state: dict[str, str]
+) -> None:
+    """Otherwise the role would fail to enable or start it, before the rollout reaches the machine."""
+    damaged, config = machine.unit.parent / path, machine.program.with_name("config")
+    damaged.parent.mkdir(exist_ok=True)
+    damaged.write_text("[Service")
+    properties = {NAME: {"ActiveState": "active"}, "second": {}}
+    properties[path.split(".")[0]] |= state
+    monkeypatch.setattr(systemd, "show_all", lambda names: {name: properties[name] for name in names})
+    wanted = {machine.unit: machine.unit.read_text(), damaged: "[Service]\n", config: "new"}
+    entries = [machine.file_entry(file, text) for file, text in wanted.items()]
+    params = {"rollout": {"step": "hold"}, "files": entries, "directories": [], "absent": [], "tidy": []}
+    result = files.run(params, False)
+    assert (damaged.read_text(), config.exists()) == ("[Service]\n", False)
+    assert (result["held"], result["written"]) == (NAME, [str(damaged)])
 
 
 def test_invalid_config_restarts_nothing_and_is_reverted(machine: Machine) -> None:

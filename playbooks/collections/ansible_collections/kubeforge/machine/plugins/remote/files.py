@@ -19,6 +19,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     kubelet_state,
     managed_files,
     role_records,
+    systemd,
     undo,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
@@ -170,9 +171,21 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         and not health.must_change_on_all_nodes(units[0], next(iter(unit_texts), None))
         and health.is_working(units[0], rollout)
     ):
-        return {"changed": False, "written": [], "attributes": [], "held": units[0], "drain": needs_drain}
+        return _repair_unit_files(params, units) | {"held": units[0], "drain": needs_drain}
     kubelet_state.remove(state_files)  # the kubelet is down, so it cannot drain its node
     return apply_file_changes(params, Changes(check=False))
+
+
+def _repair_unit_files(params: dict[str, Any], units: list[str]) -> dict[str, Any]:
+    """Write only the files of units that systemd cannot read: the role enables and starts them next."""
+    damaged = {name for name, found in systemd.show_all(units).items() if systemd.has_damaged_files(found)}
+    entries = [
+        entry
+        for entry in params["files"]
+        if (match := UNIT_FILE.search(entry["dest"])) and match[1] in damaged
+    ]
+    only_entries = {"files": entries, "directories": [], "absent": [], "tidy": []}
+    return apply_file_changes(only_entries, Changes(check=False))
 
 
 def apply_file_changes(params: dict[str, Any], changes: Changes) -> dict[str, Any]:

@@ -22,6 +22,8 @@ PROPERTIES = (
     "Job",
 )
 RUNNING = ("active", "activating", "reloading")
+UNLOADABLE = ("masked", "bad-setting", "error")
+"""The load states of a unit whose file is empty, incomplete or malformed."""
 LINKS = "/etc/systemd/system/*.wants"
 _STACK_LINE = re.compile(
     r"goroutine \d+ .*\]:$|\t\S+\.(go|s):\d+|created by \S+|[\w./%-]+\.\S*\(.*\)$|panic\("
@@ -58,6 +60,11 @@ def parse_unit_properties(name: str, text: str) -> dict[str, str]:
         file = name if name.endswith(".timer") else f"{name}.service"
         values["UnitFileState"] = "enabled" if glob.glob(f"{LINKS}/{file}") else "disabled"
     return values
+
+
+def has_damaged_files(properties: dict[str, str]) -> bool:
+    """Return whether systemd would refuse to start or enable the unit."""
+    return properties.get("LoadState") in UNLOADABLE or properties.get("UnitFileState") == "bad"
 
 
 def systemctl(*arguments: str, timeout: float = 120) -> str:

@@ -109,7 +109,7 @@ def needs_daemon_reload(found: dict[str, str], drop_ins: list[str]) -> bool:
     loaded_drop_ins = found.get("DropInPaths", "").split()
     return (
         found.get("NeedDaemonReload") == "yes"
-        or found.get("LoadState") in ("not-found", "masked", "bad-setting")  # An empty file masks a unit.
+        or found.get("LoadState") in ("not-found", *systemd.UNLOADABLE)
         or not set(drop_ins) <= set(loaded_drop_ins)
     )
 
