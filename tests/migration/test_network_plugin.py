@@ -25,9 +25,10 @@ from tests.platform_stack.mirror import Mirror
 _MIRROR_PORT = 15000
 _SOURCES = Path(path).resolve() if (path := os.environ.get("PLATFORM_SOURCES")) else None
 _TRACES = {
-    "kubeforge": "kubeforge\\.1|10-kubeforge|kube-network\\.service",
+    "kubeforge": r"kubeforge(\.1|-ipam)|10-kubeforge|kube-network\.service|inet kubeforge-(network|policy)",
     "flannel": "flannel",
-    "calico": "cali",
+    # Only with Calico does cluster-dns listen on port 53, which kube-proxy's table protects.
+    "calico": "cali|kube-proxy-dns",
 }
 #: These files name all plugins.
 _COMMON_FILES = ("/etc/NetworkManager/conf.d/kubeforge-cni.conf", "/etc/kubeforge/firewall.py")
