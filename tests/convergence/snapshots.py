@@ -43,6 +43,7 @@ _GENERATED = (
     (r"(client-key-data|secret): \S+", r"\1: <key>"),
     (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<UID>"),
     (r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)", "<time>"),
+    (r"^\d{4}-\d\d-\d\d$", "<date>"),
     (r"\b10\.244\.\d+\.\d+", "<pod address>"),
     (r"\bfd00:10:244:[0-9a-f:]+", "<pod address>"),
     (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "<MAC>"),
