@@ -28,8 +28,6 @@ class Stack:
     host_address: str = f"{PREFIX}.1"
     #: Counts how often the products have been used, from 1.
     round: int = 1
-    #: False while the cluster runs the previous release, which lacks this one's fixes.
-    is_upgraded: bool = False
     #: What earlier rounds have written, for later ones to check.
     memory: dict[str, Any] = field(default_factory=dict)
 

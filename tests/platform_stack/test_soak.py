@@ -83,7 +83,6 @@ def soak(site: Site, seconds: float, record: Path) -> None:
 def test_no_service_keeps_growing(tmp_path: Path) -> None:
     has_products = bool(os.environ.get("SOAK_PLATFORM") or os.environ.get("PLATFORM_SOURCES"))
     with prepare_site(tmp_path, has_products=has_products) as site:
-        site.stack.is_upgraded = True
         site.write_inventory()
         site.kubeforge("up")
         usage.allow_scraping(site.stack.cluster)

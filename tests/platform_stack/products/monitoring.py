@@ -220,13 +220,12 @@ def _check_autoscaling(stack: Stack) -> None:
         ]
         return deployment["status"].get("readyReplicas", 0), autoscaler["status"]
 
-    if stack.is_upgraded:  # Release 0.4 cannot read the adapter's version of the custom metrics API.
-        eventually(
-            state,
-            lambda found: found[0] == found[1].get("desiredReplicas") == workers,
-            seconds=_SECONDS,
-            what=f"{workers} workers for a queue of {length}",
-        )
+    eventually(
+        state,
+        lambda found: found[0] == found[1].get("desiredReplicas") == workers,
+        seconds=_SECONDS,
+        what=f"{workers} workers for a queue of {length}",
+    )
     [sample] = eventually(
         lambda: query(cluster, f"max(queue_length) == {length}"), seconds=_SECONDS, what="the new length"
     )

@@ -55,7 +55,7 @@ def check(stack: Stack, gateway_policy: GatewayPolicy) -> None:
     apply(network_policy("default-deny", {}, policyTypes=["Ingress", "Egress"]))
     expect(set(), "a default-deny policy")
     apply(_dns_policy())
-    expect({_DNS} if _has_dns_pods(stack) else set(), "a policy that allows DNS by k8s-app: kube-dns")
+    expect({_DNS}, "a policy that allows DNS by k8s-app: kube-dns")
 
     nodes = cluster.get("nodes")["items"]
     apply(gateway_policy(nodes))
@@ -110,14 +110,6 @@ def _reachable(cluster: Cluster, client: str, servers: Sequence[Object]) -> set[
     script = "".join(f'echo "$({request})" & ' for request in requests) + "wait"
     result = cluster.try_kubectl("-n", NAMESPACE, "exec", client, "--", "sh", "-c", script)
     return None if result.returncode else set(result.stdout.split())
-
-
-def _has_dns_pods(stack: Stack) -> bool:
-    """A cluster that the previous release has created gets them only with `dns.provider: coredns`."""
-    is_new_cluster = stack.memory.setdefault("network-checks-is-new-cluster", stack.is_upgraded)
-    has_pods = "coredns" in names(stack.cluster.get("deployments", namespace="kube-system")["items"])
-    assert has_pods or not is_new_cluster, "a new cluster with this plugin must have CoreDNS"
-    return has_pods
 
 
 def _dns_policy() -> Object:

@@ -46,9 +46,8 @@ def use(stack: Stack) -> None:
     acknowledged |= _write_during_failover(stack, primary)
     primary = _wait_until_healthy(stack, NAME, instances=2)
     assert not acknowledged - _rows(stack, primary), "acknowledged rows were lost"
-    if stack.is_upgraded:  # Release 0.4 cannot take snapshots of other users' files.
-        assert not acknowledged - _rows_in_snapshot(stack), "the snapshot lacks acknowledged rows"
-        _wait_until_healthy(stack, NAME, instances=2)
+    assert not acknowledged - _rows_in_snapshot(stack), "the snapshot lacks acknowledged rows"
+    _wait_until_healthy(stack, NAME, instances=2)
 
 
 def primary_node(stack: Stack) -> str:
