@@ -54,7 +54,7 @@ def prepare_admin_host(
     scheduler_plugins.run(settings.scheduler, inventory.path.parent, state, progress)
     releases.prefetch_packages(inventory, progress)
     if settings.provider != "local":
-        _fill_cache(inventory, state, progress)
+        fill_cache(inventory, state, progress)
         return
 
     def report(_machine: str, text: str) -> None:
@@ -64,16 +64,17 @@ def prepare_admin_host(
     try:
         host.prepare(report, settings.local.release)
         spec = image.image_spec(settings.local.image, settings.local.release)
-        with fan_out.background(lambda: _fill_cache(inventory, state, progress)) as filling:
+        with fan_out.background(lambda: fill_cache(inventory, state, progress)) as filling:
             image.ensure_image(spec, report, state.root / "machines/image.log")
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
     filling.result()
 
 
-def _fill_cache(
+def fill_cache(
     inventory: model.Inventory, state: states.ClusterState, progress: Callable[[str], None]
 ) -> None:
+    """Build what new machines will need, without installing anything on this computer."""
     settings, architectures = inventory.settings, sorted(releases.expected_architectures(inventory))
     if not (python := _expected_python_version(inventory, state)):
         bundle.build_images(architectures, settings.images, progress)

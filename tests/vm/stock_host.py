@@ -26,19 +26,19 @@ mount -t proc proc proc; mount --bind /dev dev
 chroot . sh -ec '
   cd {CLONE}
   UV_NO_CACHE=1 make venv
-  .venv/bin/kubeforge up -i {INVENTORY} --until prepare
-  PYTHONPATH=playbooks/collections .venv/bin/python -c "$0"
-  rm -r inventories/.kubeforge
+  .venv/bin/python -c "$0"
   .venv/bin/python -m compileall -q kubeforge control_plane playbooks .venv/lib/*/site-packages/ansible
 ' "$0"
 """
-_PACK_SERVICES = """
-import json, pathlib
-from ansible_collections.kubeforge.machine.plugins.action import runtime
-(bundle,) = pathlib.Path("inventories/.kubeforge/single/bundle").iterdir()
-checksums = json.loads((bundle / "manifest.json").read_text())["files"]
-for name, part in runtime.split_bundle_into_parts(bundle, checksums, "3.11", "/opt/kubeforge").items():
-    runtime.get_or_build_archive(part, checksums, "3.11", "/opt/kubeforge/venv", own=name == "services")
+#: `up --until prepare` would also install podman, which the first `make up` in the VM has to do.
+_FILL_CACHE = f"""
+import pathlib, tempfile
+from kubeforge.inventory import load
+from kubeforge.stages import admin_host
+from kubeforge.state import local
+with tempfile.TemporaryDirectory() as directory:
+    state = local.ClusterState(pathlib.Path(directory))
+    admin_host.fill_cache(load.load(pathlib.Path("{INVENTORY}")), state, print)
 """
 
 
@@ -56,7 +56,7 @@ def prepare(tree: Path) -> None:
     }
     environment |= {"HOME": "/root", "TMPDIR": "/tmp", "PATH": "/usr/sbin:/usr/bin", "MAKEFLAGS": ""}
     subprocess.run(
-        ["unshare", "--mount", "sh", "-ec", _WARM_UP, _PACK_SERVICES], cwd=tree, env=environment, check=True
+        ["unshare", "--mount", "sh", "-ec", _WARM_UP, _FILL_CACHE], cwd=tree, env=environment, check=True
     )
     _use_mirror_lists(tree)
     _add_machine_image(tree)
