@@ -35,7 +35,7 @@ __kube_controller_manager_gates: >-
 __kube_controller_manager_all_flags: "{{ __kube_controller_manager_flags | combine(kube_controller_manager_extra_flags) }}"
 # Upstream's binary rejects the names of our own controllers. Its CSR approver would let any node join with any bootstrap token.
 __kube_controller_manager_companion_names: >-
-  ^-?(csrapproving|(certificatesigningrequest-approving|backup-metrics|gateway|gateway-api|node-storage-placement|volume-snapshot)-controller)$
+  ^-?(csrapproving|(certificatesigningrequest-approving|backup-metrics|gateway|gateway-api|node-storage-placement|pending-load-balancer|volume-snapshot)-controller)$
 __kube_controller_manager_upstream_controllers: >-
   {{ (__kube_controller_manager_all_flags.controllers.split(',') | reject('match', __kube_controller_manager_companion_names) | list
       + ['-certificatesigningrequest-approving-controller']) | join(',') }}

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from control_plane.controller_manager.companion.__main__ import CONTROLLERS as COMPANION_CONTROLLERS
 from kubeforge.inventory import model
 from tests.component.kubeforge.role_checks import FACTS, ROOT, run
 
@@ -178,7 +179,7 @@ def test_keepalived_vip_guard_template_renders_valid_json(tmp_path: Path) -> Non
 
 
 def test_upstream_controller_manager_leaves_our_controllers_to_its_companion(tmp_path: Path) -> None:
-    selection = "*,-ttl,-volume-snapshot-controller"
+    selection = ",".join(("*", "-ttl", *(f"-{name}" for name in COMPANION_CONTROLLERS)))
     files = {
         "manager": "__kube_controller_manager_unit",
         "companion": "__kube_controller_manager_companion_unit",
