@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import tarfile
 from pathlib import Path
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import (
+    adoption,
     adoption_files,
+    datastore,
     releases,
     rollback,
     software,
@@ -173,6 +176,23 @@ def test_resumed_adoption_still_restores_original_files(machine_root):
     assert read(machine_root, CONFIG) == f"{SIGNED}old" and not list(
         Path(f"{machine_root}{UNIT}.d").iterdir()
     )
+
+
+def test_undone_adoption_forgets_that_the_datastore_had_data(machine_root):
+    """Otherwise the API server of a later, new cluster on this machine would refuse to start."""
+    write(machine_root, f"{datastore.RECORD}/had-data", "")
+    adoption.remove_installed_files(machine_root)
+    assert not Path(machine_root + datastore.RECORD).exists()
+    assert read(machine_root, "/etc/systemd/system/theirs.service") == "theirs"
+
+
+def test_apt_settings_of_all_roles_belong_to_the_release(machine_root):
+    """A rollback and `adopt --undo` remove only these files."""
+    tasks = "".join(path.read_text() for path in Path(__file__).parents[3].glob("roles/*/tasks/*.yml"))
+    paths = set(re.findall(r"dest: (/etc/apt/[\w./-]+)", tasks))
+    for path in paths:
+        write(machine_root, path, SIGNED)
+    assert paths and paths <= set(releases.release_file_paths(machine_root))
 
 
 PROXY = (

@@ -203,21 +203,26 @@ def save_original_files(etcd_data: str) -> None:
     adoption_files.save()
 
 
+def remove_installed_files(top: str = "") -> None:
+    managed_paths = [path for path in releases.release_file_paths(top) if path not in releases.UNSIGNED]
+    managed_paths += [
+        "/etc/kubernetes/pki/adopted",
+        "/etc/kubeforge",
+        releases.ROOT,
+        "/var/lib/kube-apiserver",
+        "/var/lib/kubeforge/kube-apiserver",  # It records that the datastore had data.
+    ]
+    for path in managed_paths:
+        safe_remove.remove_tree(top + path)
+
+
 def uninstall_kubeforge(etcd_data: str) -> None:
     """Uninstall KubeForge from a machine that runs its previous components again. Packages stay."""
     if not adoption_files.is_saved():
         return
     systemd.systemctl("disable", "--now", "kubeforge-firewall")
     adoption_files.restore_shared_files()
-    managed_paths = [path for path in releases.release_file_paths() if path not in releases.UNSIGNED]
-    managed_paths += [
-        "/etc/kubernetes/pki/adopted",
-        "/etc/kubeforge",
-        releases.ROOT,
-        "/var/lib/kube-apiserver",
-    ]
-    for path in managed_paths:
-        safe_remove.remove_tree(path)
+    remove_installed_files()
     for user in _USERS:
         subprocess.run(["userdel", user], capture_output=True, check=False)  # only the control plane has them
     _systemctl("daemon-reload")

@@ -37,6 +37,7 @@ WRITTEN = (
     "/etc/kubeforge/firewall.py",
     "/etc/kubeforge/firewall.json",
     "/etc/apt/apt.conf.d/*kubeforge",
+    "/etc/apt/apt.conf.d/52kubeforge-python",
     "/etc/needrestart/conf.d/kubeforge.conf",
     "/etc/systemd/networkd.conf.d/kubeforge.conf",
     "/etc/modules-load.d/kubeforge.conf",
