@@ -4,16 +4,37 @@ from __future__ import annotations
 
 import re
 import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.component.apiserver.running_server import RunningServer
+from tests.component.apiserver.running_server import Launcher, RunningServer
 
 PROGRAM = Path(__file__).parents[2] / ".cache" / "bin" / "h2spec"
 #: This case assumes the default frame size of 16 KiB and ignores SETTINGS_MAX_FRAME_SIZE. We advertise
 #: 256 KiB, as upstream does. Go's net/http server fails it too.
 EXPECTED_FAILURES = ["Sends a large size HEADERS frame that exceeds the SETTINGS_MAX_FRAME_SIZE"]
+#: h2spec cannot send credentials, and the server closes an anonymous connection after its first request.
+_KEEPS_ANONYMOUS_CONNECTIONS = """
+import runpy
+from unittest import mock
+
+with mock.patch("control_plane.lib.http.core.http2_stream.Http2Stream.stop_multiplexing"):
+    runpy.run_module("control_plane.apiserver", run_name="__main__", alter_sys=True)
+"""
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[RunningServer]:
+    """An API server that keeps h2spec's connections open, as it does those of authenticated clients."""
+    launcher = Launcher(tmp_path)
+    launcher.program = [sys.executable, "-c", _KEEPS_ANONYMOUS_CONNECTIONS]
+    try:
+        yield launcher()
+    finally:
+        launcher.close()
 
 
 @pytest.mark.tier3
