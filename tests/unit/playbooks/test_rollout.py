@@ -52,6 +52,16 @@ def test_flag_with_special_characters_stays_one_unit_argument(text: str) -> None
     assert "'" not in text or f'"--first={text}"' in written
 
 
+def test_truncated_unit_does_not_run_a_users_service_as_root() -> None:
+    """It would leave files that the repaired service cannot read."""
+    templates = [resources.path("templates/service.j2"), *resources.path("roles").glob("*/templates/*")]
+    with_user = {path.name: text for path in templates if "\nUser=" in (text := path.read_text())}
+    assert {"service.j2", "haproxy.service.j2"} <= set(with_user)
+    for name, text in with_user.items():
+        service_section = text.partition("\n\n[Install]")[0]
+        assert service_section.splitlines()[-1].startswith("ExecStart="), name
+
+
 def test_service_units_have_oom_score_adjust_minus_999() -> None:
     assert "\nOOMScoreAdjust=-999\n" in render_unit("/bin/program", {})
 
