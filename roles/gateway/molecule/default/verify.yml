@@ -88,14 +88,22 @@
           - |
             import os, signal, socket, subprocess, time
             show = ["systemctl", "show", "--value", "gateway-haproxy", "--property"]
-            time.sleep(2)  # The master restarts once more after the last reload.
-            master = socket.socket(socket.AF_UNIX)
-            master.settimeout(10)
-            master.connect("/run/gateway-haproxy/master.sock")
-            master.sendall(b"prompt\n")
-            master.recv(100)
-            os.kill(int(subprocess.check_output([*show, "MainPID"])), signal.SIGSTOP)
-            master.sendall(b"reload\n")
+            pid = int(subprocess.check_output([*show, "MainPID"]))
+            for _ in range(100):
+                master = socket.socket(socket.AF_UNIX)
+                master.settimeout(10)
+                try:
+                    master.connect("/run/gateway-haproxy/master.sock")
+                    master.sendall(b"prompt\n")
+                    master.recv(100)
+                    os.kill(pid, signal.SIGSTOP)
+                    master.sendall(b"reload\n")
+                    break
+                except OSError:  # The master restarts once more after the last reload.
+                    os.kill(pid, signal.SIGCONT)
+                    time.sleep(0.2)
+            else:
+                raise SystemExit("HAProxy's master does not keep a connection open")
             subprocess.run(["systemctl", "stop", "gateway-haproxy"], check=True)
             print(subprocess.check_output([*show, "Result"], text=True))
       register: __stopped
