@@ -72,6 +72,16 @@ def test_namespace_whose_object_is_on_the_stack_is_not_blamed(tmp_path: Path, st
     assert list(json.loads((tmp_path / "records.json").read_text())) == [""]
 
 
+def test_allocation_that_fails_in_a_callback_restarts_the_service(tmp_path: Path):
+    """The event loop would only drop the connection, and the informer would request the same page again."""
+    statement = (
+        "import os; loop = asyncio.get_running_loop(); "
+        "loop.call_soon(bytearray, 500 << 20); loop.call_soon(os._exit, 0)"
+    )
+    code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
+    assert code == 1 and "reached its memory limit" in log and "Traceback" not in log
+
+
 def test_service_restarts_when_a_pause_is_over(tmp_path: Path):
     record = memory_guard.Record(2, time.monotonic(), "for a test")
     (tmp_path / "records.json").write_bytes(msgspec.json.encode({"tenant": record}))
