@@ -189,7 +189,13 @@ def test_last_configuration_follows_the_endpoints_while_no_new_one_fits(node: No
 def test_endpoints_change_during_a_validation_and_the_reload_does_not_undo_that(node: Node) -> None:
     env, config = node.env, node.env.directory / "state/current/haproxy.cfg"
     publish_large(env, 45)
-    validation = int(eventually(lambda: children(env.gateway.pid), "haproxy -c")[0])
+
+    def validations() -> list[str]:
+        """Stopping a child between its vfork and its exec would stop the gateway too."""
+        pids = children(env.gateway.pid)
+        return [pid for pid in pids if Path(f"/proc/{pid}/comm").read_text() == "haproxy\n"]
+
+    validation = int(eventually(validations, "haproxy -c")[0])
     with contextlib.ExitStack() as resume:
         for pid in (validation, env.haproxy.pid):
             os.kill(pid, signal.SIGSTOP)
