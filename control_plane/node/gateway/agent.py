@@ -554,7 +554,7 @@ class Agent:
             needs_reload = await process.running_config_id() != generation
         except HAProxyError:
             async with updater.lock:  # HAProxy may be down because of the old files.
-                await process.install_config(desired_files)
+                await process.install_config(desired_files, may_be_starting=True)
             raise
         if needs_reload and not await process.prepare_reload(desired_files):
             return _RETRY_SECONDS
@@ -569,6 +569,7 @@ class Agent:
             elif slots_before != slots:
                 await process.send_commands(haproxy_config.runtime_api_commands(slots_before, slots))
             updater.stand_by(slots, self._changed_endpoints)
+        await process.remove_start_files()
         if needs_reload or generation != self._applied_config_id:
             await process.stop_surplus_processes()
         self._applied_config_id, self._is_short_of_memory, self.sync_error = generation, False, ""

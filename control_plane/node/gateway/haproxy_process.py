@@ -76,6 +76,8 @@ class Process:
         """The generation whose directory is written and valid."""
         self._validation_bytes = 0
         """The memory that HAProxy has used to validate it."""
+        self._starting_generation = ""
+        """An inactive generation that a starting HAProxy may still be reading."""
         self._master_pid = ""
         self._reloaded_at = float("-inf")
 
@@ -92,8 +94,10 @@ class Process:
         """Replaces the active configuration by one with other servers. Raises: OSError."""
         _write_private_file(self._current_directory / CONFIG, config)
 
-    async def install_config(self, files: Files) -> None:
+    async def install_config(self, files: Files, *, may_be_starting: bool = False) -> None:
         """Validates the files and activates them for the next start or reload.
+
+        With ``may_be_starting``, the replaced files stay until ``remove_start_files`` or the next change.
 
         Raises: ConfigRejected, ConfigTooLarge, CommandError, OSError.
         """
@@ -107,15 +111,23 @@ class Process:
             return
         await self._validate(files)
         _write_private_file(target / CONFIG, files.contents[CONFIG])  # Its servers may have changed since.
+        self._starting_generation = self.installed_config_id() if may_be_starting else ""
         link = self._directory / ".current"
         link.unlink(missing_ok=True)
         link.symlink_to(target.name)
         os.replace(link, self._current_directory)
         await self._remove_inactive_files()
 
+    async def remove_start_files(self) -> None:
+        """Removes the files that were kept for HAProxy's start, once it serves the active ones."""
+        if self._starting_generation:
+            self._starting_generation = ""
+            await self._remove_inactive_files()
+
     async def _remove_inactive_files(self) -> None:
+        needed = self.installed_config_id(), self._starting_generation
         for entry in self._directory.iterdir():
-            if entry.is_dir() and not entry.is_symlink() and entry.name != self.installed_config_id():
+            if entry.is_dir() and not entry.is_symlink() and entry.name not in needed:
                 await asyncio.to_thread(safe_remove.remove_tree, entry)
 
     async def _validate(self, files: Files) -> None:

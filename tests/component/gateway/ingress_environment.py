@@ -134,7 +134,7 @@ class IngressEnvironment:
         self.haproxy = self._start_process(
             "haproxy",
             *("ip", "netns", "exec", self.space.name, "haproxy", "-W", "-S", f"{run}/master.sock,mode,600"),
-            *("-C", f"{state}/current", "-f", f"{state}/current/haproxy.cfg"),
+            *("-C", f"{state}/current", "-f", "haproxy.cfg"),
         )
         eventually(
             lambda: self.admin.get(f"{_NETWORKING}/ingressclasses/kubeforge").status == 200, "the class"

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
+import signal
 import threading
+from pathlib import Path
 from typing import Any
 
 from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
@@ -264,3 +267,29 @@ def test_a_very_long_path_and_secret_name_affect_no_other_ingress(ingress_env: I
     ingress_env.wait_for_response_from("long.example", "/", "long", secure=True)
     ingress_env.wait_for_response_from("owner.example", "/", "owner")
     eventually(lambda: "InvalidPath" in ingress_env.events("long"), "an Event")
+
+
+def test_files_of_a_starting_haproxy_stay_until_it_has_loaded_newer_ones(launcher, tmp_path) -> None:
+    server = launcher()
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(server.stop)
+        env = cleanup.enter_context(contextlib.closing(IngressEnvironment(server, tmp_path)))
+        env.command_prefixes["haproxy"] = ["sh", "-c", 'kill -STOP $$; exec "$@"', "sh"]
+        env.start()
+        current = env.directory / "state/current"
+
+        def replaced_directories() -> set[Path]:
+            return {path.resolve() for path in current.parent.iterdir() if path.is_dir()} - {
+                current.resolve()
+            }
+
+        env.create_service("early", env.pod("early"))
+        env.create_ingress("early", {"defaultBackend": ingress_path("early")["backend"]})
+        eventually(lambda: "default_early" in (current / "haproxy.cfg").read_text(), "the new files")
+        env.set_endpoints("early", later := env.pod("later"))
+        eventually(lambda: later.address in (current / "haproxy.cfg").read_text(), "a further sync")
+        assert replaced_directories()
+
+        env.haproxy.send_signal(signal.SIGCONT)
+        env.wait_for_response_from("any.example", "/", "later")
+        eventually(lambda: not replaced_directories(), "the removal of the old files")
