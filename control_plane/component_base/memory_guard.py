@@ -142,16 +142,15 @@ class Guard:
             if stopped.wait(min(max(headroom / _FASTEST_GROWTH, 0.01), 2.0)):
                 return
 
-    def filter(self, record: logging.LogRecord) -> bool:
-        """Turns the event loop's report of a failed allocation into an exit.
+    def check_log_record(self, record: logging.LogRecord) -> logging.LogRecord:
+        """Turns any report of a failed allocation into an exit.
 
-        The loop would only close the connection, and the informer would request the same page again.
+        The event loop would only close the connection, and an informer would continue without the event.
         """
         error = record.exc_info[1] if record.exc_info else None
-        if error is None or not _has_memory_error(error):
-            return True
-        signal.pthread_kill(self._thread_id, _EXIT_SIGNAL)
-        return False
+        if error is not None and _has_memory_error(error):
+            signal.pthread_kill(self._thread_id, _EXIT_SIGNAL)
+        return record
 
     def exit(self) -> NoReturn:
         """Records and logs the suspect, and exits."""
@@ -192,7 +191,10 @@ def guard_memory(path: Path) -> Iterator[None]:
     faulthandler.enable(crash_file, all_threads=False)
     guard.pause_namespaces()
     signal.signal(_EXIT_SIGNAL, lambda *_: guard.exit())
-    logging.getLogger("asyncio").addFilter(guard)
+    create_record = logging.getLogRecordFactory()
+    logging.setLogRecordFactory(
+        lambda *args, **kwargs: guard.check_log_record(create_record(*args, **kwargs))
+    )
     tasks.start_thread("memory-guard", lambda: guard.watch(stopped))
     try:
         yield
@@ -202,4 +204,4 @@ def guard_memory(path: Path) -> Iterator[None]:
         raise
     finally:
         stopped.set()
-        logging.getLogger("asyncio").removeFilter(guard)
+        logging.setLogRecordFactory(create_record)

@@ -82,6 +82,16 @@ def test_allocation_that_fails_in_a_callback_restarts_the_service(tmp_path: Path
     assert code == 1 and "reached its memory limit" in log and "Traceback" not in log
 
 
+def test_failed_allocation_that_a_component_logs_restarts_the_service(tmp_path: Path):
+    """An informer logs its handler's error and continues, so the scheduler would never see that pod."""
+    statement = (
+        "import logging, os; logging.getLogger('component').error('Failed', exc_info=MemoryError()); "
+        "asyncio.get_running_loop().call_soon(os._exit, 0)"
+    )
+    code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
+    assert code == 1 and "reached its memory limit" in log and "MemoryError" not in log
+
+
 def test_service_restarts_when_a_pause_is_over(tmp_path: Path):
     record = memory_guard.Record(2, time.monotonic(), "for a test")
     (tmp_path / "records.json").write_bytes(msgspec.json.encode({"tenant": record}))
