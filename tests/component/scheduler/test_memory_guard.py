@@ -72,24 +72,22 @@ def test_namespace_whose_object_is_on_the_stack_is_not_blamed(tmp_path: Path, st
     assert list(json.loads((tmp_path / "records.json").read_text())) == [""]
 
 
-def test_allocation_that_fails_in_a_callback_restarts_the_service(tmp_path: Path):
-    """The event loop would only drop the connection, and the informer would request the same page again."""
+@pytest.mark.parametrize(
+    "failure",
+    [
+        "loop.call_soon(bytearray, 500 << 20)",
+        "logging.getLogger('component').error('Failed', exc_info=MemoryError())",
+    ],
+    ids=["event loop", "component"],
+)
+def test_logged_failure_of_an_allocation_restarts_the_service(tmp_path: Path, failure: str):
+    """The event loop would only drop the connection, and an informer would continue without the event."""
     statement = (
-        "import os; loop = asyncio.get_running_loop(); "
-        "loop.call_soon(bytearray, 500 << 20); loop.call_soon(os._exit, 0)"
+        f"import logging, os; loop = asyncio.get_running_loop(); {failure}; loop.call_soon(os._exit, 0)"
     )
     code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
-    assert code == 1 and "reached its memory limit" in log and "Traceback" not in log
-
-
-def test_failed_allocation_that_a_component_logs_restarts_the_service(tmp_path: Path):
-    """An informer logs its handler's error and continues, so the scheduler would never see that pod."""
-    statement = (
-        "import logging, os; logging.getLogger('component').error('Failed', exc_info=MemoryError()); "
-        "asyncio.get_running_loop().call_soon(os._exit, 0)"
-    )
-    code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
-    assert code == 1 and "reached its memory limit" in log and "MemoryError" not in log
+    assert code == 1 and "reached its memory limit" in log
+    assert "Traceback" not in log and "MemoryError" not in log
 
 
 def test_service_restarts_when_a_pause_is_over(tmp_path: Path):
