@@ -174,9 +174,19 @@ class Guard:
 
 
 def _has_memory_error(error: BaseException) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(MemoryError) is not None
-    return isinstance(error, MemoryError)
+    """Also looks at the errors that led to this one, because cleaning up without memory fails too."""
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        current = pending.pop()
+        if isinstance(current, MemoryError):
+            return True
+        if current is not None and id(current) not in seen:
+            seen.add(id(current))
+            pending += [current.__cause__, current.__context__]
+            if isinstance(current, BaseExceptionGroup):
+                pending += current.exceptions
+    return False
 
 
 @contextlib.contextmanager

@@ -90,6 +90,29 @@ def test_logged_failure_of_an_allocation_restarts_the_service(tmp_path: Path, fa
     assert "Traceback" not in log and "MemoryError" not in log
 
 
+@pytest.mark.parametrize(
+    "cleanup",
+    [
+        "raise RuntimeError('The cleanup failed too.')",
+        "raise ExceptionGroup('Tasks failed.', [ValueError()]) from None",
+        "logging.exception('The cleanup failed too.', exc_info=hidden_by(ValueError())); os._exit(0)",
+    ],
+    ids=["raised", "in a group", "logged"],
+)
+def test_failed_allocation_counts_although_another_error_follows_it(tmp_path: Path, cleanup: str):
+    """Without memory, the event loop cannot even start the thread that shuts its executor down."""
+    statement = f"""import logging, os
+    def hidden_by(error):
+        error.__cause__ = sys.exc_info()[1]
+        return ExceptionGroup("Tasks failed.", [error])
+    try:
+        bytearray(500 << 20)
+    except MemoryError:
+        {cleanup}"""
+    code, log = run_to_exit(tmp_path, EXPANDS.format(statement))
+    assert code == 1 and "reached its memory limit" in log and "Traceback" not in log
+
+
 def test_service_restarts_when_a_pause_is_over(tmp_path: Path):
     record = memory_guard.Record(2, time.monotonic(), "for a test")
     (tmp_path / "records.json").write_bytes(msgspec.json.encode({"tenant": record}))
