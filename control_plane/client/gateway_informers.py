@@ -51,7 +51,8 @@ class Kinds:
             needs_discovery = len(informers) < len(ALL) or any(source.may_be_stale for source in informers)
             if needs_discovery and await self._discover_served_kinds():
                 self._synced_event.set()
-                pause_seconds = min(2 * pause_seconds, _LAST)
+                # `up` installs the CRDs after the controller manager has started, so wait closely for them.
+                pause_seconds = min(2 * pause_seconds, _LAST) if self._informers_by_resource else _FIRST
             await self._clock.sleep(pause_seconds)
 
     async def _discover_served_kinds(self) -> bool:

@@ -52,3 +52,19 @@ async def test_deleted_reference_grant_is_forgotten_after_its_crd_has_changed(ne
         running.cancel()
     assert [item["metadata"]["name"] for item in kinds.objects_by_resource().get(GRANTS, ())] == remaining
     assert "deleted" in changed
+
+
+@pytest.mark.parametrize("delay", [3, 31, 200])
+async def test_kinds_are_watched_soon_after_up_has_installed_their_crds(delay):
+    """The controller manager starts long before that."""
+    server, clock = Server(), FakeClock()
+    server.served_version = ""
+    async with informer.run_in_background(informer.SharedInformerFactory(server, clock)) as factory:
+        kinds = Kinds(server, factory, clock, lambda item: None)
+        running = asyncio.create_task(kinds.run())
+        await kinds.wait_for_sync()
+        await clock.advance(delay)
+        server.served_version = "v1"
+        await clock.advance(2)
+        running.cancel()
+    assert list(kinds.objects_by_resource()) == [GRANTS]
