@@ -77,7 +77,12 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     except ConfigError as error:
         raise UsageError(str(error)) from error
     registry = os.path.join(values.get_string("kubelet-root-dir"), "plugins_registry")
-    os.makedirs(registry, mode=0o750, exist_ok=True)
+    # These are the kubelet's directories, whose mode must not depend on which service starts first.
+    own_umask = os.umask(0o027)
+    try:
+        os.makedirs(registry, exist_ok=True)
+    finally:
+        os.umask(own_umask)
     host, _, port = values.get_string("healthz-bind-address").rpartition(":")
     clock = RealClock()
     async with Client(config, f"node-storage/{GIT_VERSION}") as client:

@@ -1,7 +1,7 @@
 """A real node-storage process, API server and controller manager. The test acts as the scheduler.
 
 It uses the add-on's own objects, so its identity and permissions are those of an installed cluster.
-It has the capabilities of its unit.
+It has the capabilities and the umask of its unit.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class StorageNode:
             f"--healthz-bind-address=127.0.0.1:{free_port()}",
         ]
         with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log, umask=0o077)
 
     def stop(self, number: int = signal.SIGTERM) -> int:
         assert self.process is not None

@@ -33,6 +33,7 @@ from tests.component.node_storage.storage_node import (
     is_bound,
     node_storage_objects,
 )
+from tests.support import waiting
 
 
 def _volume_capability(name: str = "SINGLE_NODE_WRITER") -> csi.VolumeCapability:
@@ -42,6 +43,11 @@ def _volume_capability(name: str = "SINGLE_NODE_WRITER") -> csi.VolumeCapability
 
 async def _delete_pvc(cluster: Cluster, name: str) -> None:
     await cluster.client.delete(PERSISTENT_VOLUME_CLAIMS, name, "default")
+
+
+def test_kubelet_directories_get_the_kubelets_mode_if_the_service_starts_first(node: StorageNode) -> None:
+    waiting.eventually(node.socket.parent.exists)
+    assert [path.stat().st_mode & 0o777 for path in node.socket.parents[:2]] == [0o750, 0o750]
 
 
 async def test_volume_is_provisioned_mounted_expanded_and_deleted_with_pvc(
