@@ -325,7 +325,7 @@ def run_verify(context: Context, outcome: Outcome) -> Outcome:
     """Verify that the cluster works."""
     result = verify.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit)
     if outcome.inventory.settings.network.plugin == "flannel" and outcome.extensions.changes:
-        # Only now has flannel stopped using the links of its previous mode.
+        # Only now has flannel stopped using the links and routes of its previous mode.
         _roll_out_roles(context, outcome)
     return update_outcome(outcome, verify=result)
 

@@ -59,6 +59,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     If the administrator has written the packages' `configuration` file, they and their service stay.
     `used_with` is a unit, a flag and a value: nothing is removed while the installed unit has that flag.
     `unused_links` belong to an add-on, and are removed only once they have no routes to other machines.
+    `flannel_direct_routes` replaces the IPv6 routes of `host-gw` once flannel runs with VXLAN.
     """
 
     files: tuple[str, ...] = ()
@@ -71,6 +72,7 @@ class Cleanup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_with: tuple[str, ...] = ()
     links: tuple[str, ...] = ()
     unused_links: tuple[str, ...] = ()
+    flannel_direct_routes: bool = False
     tables: tuple[str, ...] = ()
     chains: tuple[str, ...] = ()
     sysctls: tuple[str, ...] = ()

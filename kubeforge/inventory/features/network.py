@@ -198,6 +198,17 @@ TUNNELS = (
         ),
         cleanup=Cleanup(unused_links=("flannel.1", "flannel-v6.1")),
     ),
+    Feature(
+        name="flannel-host-gw",
+        # During a change of the plugin, direct routes may be the other plugin's.
+        runs=lambda inventory, machine: (
+            not machine.is_node
+            or inventory.settings.network.plugin != "flannel"
+            or inventory.settings.network.mode != "vxlan"
+            or bool(coexisting_plugin(inventory))
+        ),
+        cleanup=Cleanup(flannel_direct_routes=True),
+    ),
     *map(_plugin_feature, network_plugins.PLUGINS),
     Feature(
         name="network-migration",

@@ -17,6 +17,7 @@ from typing import Any
 from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     files,
+    flannel_routes,
     kernel,
     managed_files,
     network_cleanup,
@@ -208,6 +209,8 @@ class _Pruner:
             for link in (*feature.get("links", ()), *filter(_has_no_routes, feature.get("unused_links", ()))):
                 if os.path.exists(f"{NET}/{link}"):
                     self.do(f"interface {link}: removed", _run, "ip", "link", "delete", link)
+            if feature.get("flannel_direct_routes") and (ranges := flannel_routes.find_outdated()):
+                self.do("flannel: restarted, to route IPv6 through VXLAN", flannel_routes.replace, *ranges)
         for path in sorted(paths - set(kept) - set(unit_files)):
             self.remove_file(path)
         for feature in features:
