@@ -9,26 +9,28 @@ from pathlib import Path
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import flannel_routes
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from tests.component.kubeforge.test_network_cleanup import node as node
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 RANGE = "fd00:1:0:2::/64"
-#: Like flannel and the kubelet together, it tries to add its route at the start and after a SIGTERM.
+ADMINISTRATORS_ROUTES = ("fd00:2::/64", "fd00:1:0:f0::/60", "fd00:1:0:3::7")
+#: Like flannel, it tries once to add its route.
 FLANNEL = f"""
-import pathlib, signal, subprocess, sys
-def add_route(*_):
-    subprocess.run("ip route replace {RANGE} via fd00:1:0:2:: dev flannel-v6.1 onlink".split())
+import pathlib, subprocess, sys
 pathlib.Path("/proc/self/comm").write_text("flanneld")
-signal.signal(signal.SIGTERM, add_route)
-add_route()
+subprocess.run("ip route replace {RANGE} via fd00:1:0:2:: dev flannel-v6.1 onlink".split())
 print(flush=True)
 sys.stdin.read()
 """
+TUNNEL = ("link add flannel-v6.1 type vxlan id 1 dstport 8472", "link set flannel-v6.1 up")
 
 
-def test_direct_route_is_replaced_only_once_flannel_runs_with_vxlan(node, tmp_path: Path, monkeypatch):
-    (tmp_path / "subnet.env").write_text("FLANNEL_NETWORK=10.244.0.0/16\nFLANNEL_IPV6_NETWORK=fd00:1::/56\n")
+@pytest.fixture(autouse=True)
+def direct_routes(node, tmp_path: Path, monkeypatch):
+    settings = "FLANNEL_IPV6_NETWORK=fd00:1::/56\nFLANNEL_IPV6_SUBNET=fd00:1:0:1::1/64\n"
+    (tmp_path / "subnet.env").write_text(f"FLANNEL_NETWORK=10.244.0.0/16\n{settings}")
     monkeypatch.setattr(flannel_routes, "SUBNET_FILE", str(tmp_path / "subnet.env"))
     node.ip(
         "link add eth0 type veth peer name peer",
@@ -36,23 +38,34 @@ def test_direct_route_is_replaced_only_once_flannel_runs_with_vxlan(node, tmp_pa
         "link set eth0 up",
         "addr add fd00:9::1/64 dev eth0 nodad",
         f"route add {RANGE} via fd00:9::2",
-        "route add fd00:2::/64 via fd00:9::2",
+        *(f"route add {route} via fd00:9::3" for route in ADMINISTRATORS_ROUTES),
     )
 
-    def start_flannel() -> subprocess.Popen[bytes]:
-        process = subprocess.Popen(
-            [sys.executable, "-c", FLANNEL], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        )
-        process.stdout.readline()
-        return process
 
-    with node.call(start_flannel):
+def start_flannel(node, starts=1):
+    """A shell takes the kubelet's place, and restarts it."""
+    command = ["sh", "-c", "; ".join(['"$0" -c "$1"'] * starts), sys.executable, FLANNEL]
+    process = node.call(lambda: subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+    process.stdout.readline()
+    return process
+
+
+def test_direct_route_is_replaced_only_once_flannel_runs_with_vxlan(node):
+    with start_flannel(node):
         assert node.call(flannel_routes.find_outdated) == []
-    node.ip("link add flannel-v6.1 type vxlan id 1 dstport 8472", "link set flannel-v6.1 up")
+    node.ip(*TUNNEL)
     assert node.call(flannel_routes.find_outdated) == []
-    with node.call(start_flannel):
+    with start_flannel(node, starts=2):
         assert node.call(flannel_routes.find_outdated) == [RANGE]
         node.call(lambda: flannel_routes.replace(RANGE))
         assert "dev flannel-v6.1" in node.exec("ip", "-6", "route", "show", RANGE)
+        node.ip(f"route add {RANGE} via fd00:9::4 metric 2000")
         assert node.call(flannel_routes.find_outdated) == []
-    assert "dev eth0" in node.exec("ip", "-6", "route", "show", "fd00:2::/64")
+    assert node.exec("ip", "-6", "route").count("via fd00:9::3") == len(ADMINISTRATORS_ROUTES)
+
+
+def test_flannel_that_does_not_start_again_is_an_error(node, monkeypatch):
+    monkeypatch.setattr(flannel_routes, "RESTART_SECONDS", 1)
+    node.ip(*TUNNEL)
+    with start_flannel(node), pytest.raises(Failure, match="flannel has not started again"):
+        node.call(lambda: flannel_routes.replace(RANGE))

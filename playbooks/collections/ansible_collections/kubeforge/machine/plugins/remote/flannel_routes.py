@@ -17,10 +17,13 @@ import time
 from pathlib import Path
 
 from ansible_collections.kubeforge.machine.plugins.remote import undo
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 SUBNET_FILE = "/run/flannel/subnet.env"
 TUNNEL = "flannel-v6.1"
 RESTART_SECONDS = 60
+#: flannel leaves both to the kernel's defaults.
+_SELECTOR = ("proto", "boot", "metric", "1024")
 
 
 def _ip(*arguments: str) -> str:
@@ -30,12 +33,15 @@ def _ip(*arguments: str) -> str:
 def _devices_by_range() -> dict[str, str]:
     """Return the routes to other nodes' IPv6 pod ranges that flannel may have added."""
     settings = (undo.read_file_if_exists(SUBNET_FILE) or b"").decode(errors="replace")
-    match = re.search(r"^FLANNEL_IPV6_NETWORK=(\S+)", settings, re.MULTILINE)
+    network = re.search(r"^FLANNEL_IPV6_NETWORK=(\S+)", settings, re.MULTILINE)
+    prefix_length = re.search(r"^FLANNEL_IPV6_SUBNET=\S+(/\d+)", settings, re.MULTILINE)
+    if not network or not prefix_length:
+        return {}
     return {
         route["dst"]: route.get("dev", "")
-        for cidr in (match[1].split(",") if match else ())
-        for route in json.loads(_ip("-json", "-6", "route", "show", "root", cidr, "proto", "boot") or "[]")
-        if "gateway" in route and route["dst"] != cidr
+        for cidr in network[1].split(",")
+        for route in json.loads(_ip("-json", "-6", "route", "show", "root", cidr, *_SELECTOR) or "[]")
+        if "gateway" in route and route["dst"].endswith(prefix_length[1])
     }
 
 
@@ -60,11 +66,16 @@ def replace(*ranges: str) -> None:
     """Delete the direct routes, and have the kubelet restart flannel, which adds those through the tunnel."""
     pids = _flannel_processes()
     for cidr in ranges:
-        _ip("-6", "route", "delete", cidr, "proto", "boot")
+        _ip("-6", "route", "delete", cidr, *_SELECTOR)
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
-    # A node that is down or gone gets no new route, which is not this machine's failure.
     deadline = time.monotonic() + RESTART_SECONDS
     while not _devices_by_range().keys() >= set(ranges) and time.monotonic() < deadline:
         time.sleep(0.5)
+    # A missing route alone is no failure: a node that is still in the old mode gets one when it changes.
+    if not set(_flannel_processes()) - set(pids):
+        raise Failure(
+            f"flannel has not started again within {RESTART_SECONDS} s, so this node has no IPv6 routes to "
+            "other nodes' pods; see why with: kubectl -n kube-flannel describe pods"
+        )
