@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import flannel_routes
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-from tests.component.kubeforge.test_network_cleanup import node as node
+from tests.component.netns import Namespaces
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 RANGE = "fd00:1:0:2::/64"
@@ -25,6 +26,12 @@ print(flush=True)
 sys.stdin.read()
 """
 TUNNEL = ("link add flannel-v6.1 type vxlan id 1 dstport 8472", "link set flannel-v6.1 up")
+
+
+@pytest.fixture
+def node():
+    with contextlib.closing(Namespaces()) as namespaces:
+        yield namespaces.add("node")
 
 
 @pytest.fixture(autouse=True)
