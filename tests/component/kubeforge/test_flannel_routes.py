@@ -17,11 +17,14 @@ from tests.component.netns import Namespaces
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 RANGE = "fd00:1:0:2::/64"
 ADMINISTRATORS_ROUTES = ("fd00:2::/64", "fd00:1:0:f0::/60", "fd00:1:0:3::7")
-#: Like flannel, it tries once to add its route.
+#: Like flannel, it tries to add its route at the start. Its last attempt can coincide with the SIGTERM.
 FLANNEL = f"""
-import pathlib, subprocess, sys
+import os, pathlib, signal, subprocess, sys
+def add_route():
+    subprocess.run("ip route replace {RANGE} via fd00:1:0:2:: dev flannel-v6.1 onlink".split())
 pathlib.Path("/proc/self/comm").write_text("flanneld")
-subprocess.run("ip route replace {RANGE} via fd00:1:0:2:: dev flannel-v6.1 onlink".split())
+signal.signal(signal.SIGTERM, lambda *_: (add_route(), os._exit(0)))
+add_route()
 print(flush=True)
 sys.stdin.read()
 """
@@ -51,7 +54,7 @@ def direct_routes(node, tmp_path: Path, monkeypatch):
 
 def start_flannel(node, starts=1):
     """A shell takes the kubelet's place, and restarts it."""
-    command = ["sh", "-c", "; ".join(['"$0" -c "$1"'] * starts), sys.executable, FLANNEL]
+    command = ["sh", "-c", "; sleep 1; ".join(['"$0" -c "$1"'] * starts), sys.executable, FLANNEL]
     process = node.call(lambda: subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
     process.stdout.readline()
     return process

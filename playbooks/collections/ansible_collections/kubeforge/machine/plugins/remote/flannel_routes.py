@@ -71,11 +71,15 @@ def replace(*ranges: str) -> None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
     deadline = time.monotonic() + RESTART_SECONDS
-    while not _devices_by_range().keys() >= set(ranges) and time.monotonic() < deadline:
+    has_restarted = False
+    while time.monotonic() < deadline:
+        has_restarted = bool(set(_flannel_processes()) - set(pids))
+        if has_restarted and _devices_by_range().keys() >= set(ranges):
+            return
         time.sleep(0.5)
     # A missing route alone is no failure: a node that is still in the old mode gets one when it changes.
-    if not set(_flannel_processes()) - set(pids):
+    if not has_restarted:
         raise Failure(
-            f"flannel has not started again within {RESTART_SECONDS} s, so this node has no IPv6 routes to "
+            f"flannel has not started again within {RESTART_SECONDS} s, so this node may lack routes to "
             "other nodes' pods; see why with: kubectl -n kube-flannel describe pods"
         )
