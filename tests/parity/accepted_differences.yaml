@@ -104,6 +104,10 @@ Controller manager:
     ours: A workload is synced when a terminating pod loses its owner reference.
     upstream: Except for a StatefulSet, it waits for the next change.
     reason: Its status would count a pod that it does not own.
+  - name: pdb-follows-scale
+    ours: A PDB's status is updated as soon as its workload is scaled.
+    upstream: It waits for the next change of a pod or of the PDB.
+    reason: With the old scale, the PDB could allow too many disruptions.
   - name: recreation-at-next-sync
     kind: cosmetic
     ours: A StatefulSet's deleted ControllerRevision or PVC is recreated at its next sync.

@@ -25,6 +25,7 @@ _PVC_EVENT_ALTERNATIVES = {
     "event.Warning.ClaimLost": "event.Warning.ClaimMisbound",
 }
 _STATEFUL_SET = "StatefulSet/web"
+_PDB_SCALE = "PodDisruptionBudget/web status.expectedPods"
 _MIRRORING_CONTROLLER = "endpointslicemirroring-controller.k8s.io"
 
 
@@ -143,6 +144,12 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
             return "slice-deleted-after-restart"
         remaining, restored, before = map(_slices_without_ports, (upstream, step.ours, step.before))
         return "mirrored-slices-without-ports" if set() < remaining < restored == before else None
+    if _PDB_SCALE in keys and all(key.startswith("PodDisruptionBudget/web status.") for key in keys):
+        scales = {key: value for key, value in upstream.items() if key.endswith("/web spec.replicas")}
+        was_scaled = any(
+            step.before.get(key) != value == step.ours.get(_PDB_SCALE) for key, value in scales.items()
+        )
+        return "pdb-follows-scale" if was_scaled and step.upstream_left_unchanged(_PDB_SCALE) else None
     if keys <= {"Job/web status.failed", "Job/web status.uncountedTerminatedPods.failed"}:
         has_succeeded = "Job/web status.conditions.SuccessCriteriaMet.status" in upstream
         return "stopped-pods-of-successful-job" if has_succeeded else None
