@@ -25,6 +25,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     `flags` is keyed by component, and `unsafe_sysctls` by node. `scheduler_config` is None if the scheduler
     cannot run in the copy. `encryption_config` contains keys, so it must not be logged or stored.
+    `nodes_keeping_pods` are those whose kubelet does not admit running pods again when it restarts.
     """
 
     root_ca: bytes
@@ -33,6 +34,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     flags: dict[str, dict[str, str]] = {}
     scheduler_config: dict[str, Any] | None = {}
     unsafe_sysctls: dict[str, list[str]] = {}
+    nodes_keeping_pods: frozenset[str] = frozenset()
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,8 @@
 """Predicts which running pods a starting kubelet would stop. No I/O.
 
-A kubelet admits all pods of its node again when it starts, oldest first. Admitted pods keep their containers,
-because our container hash is upstream's. Only static pods restart in an adoption, because their UIDs change.
+Upstream's kubelet admits all pods of its node again when it starts, oldest first. KubeForge's keeps running
+pods and their containers, because our container hash is upstream's. Only static pods restart in an adoption,
+because their UIDs change.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ _CONTROL_PLANE_POD_NAME: Final = re.compile(r"(etcd|kube-(apiserver|controller-m
 
 def check(node: v1.Node, pods: Sequence[v1.Pod], request: protocol.Request, findings: Findings) -> None:
     """Reports the pods of one node that its kubelet would reject, preempt or restart."""
+    if meta.name_of(node) in request.nodes_keeping_pods:
+        return
     pods = sorted(
         (pod for pod in pods if _is_running(pod) and not (request.adoption and _is_control_plane(pod))),
         key=lambda pod: meta.metadata(pod).get("creationTimestamp") or "",

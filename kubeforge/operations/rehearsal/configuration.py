@@ -15,6 +15,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.rehearsal import runner, snapshot
 from kubeforge.ssh import client as ssh
+from kubeforge.stages.builtin_objects import node_labeling
 from kubeforge.state import local as states
 from kubeforge.state.remote import machines as remote
 
@@ -91,6 +92,12 @@ def build_rehearsal(
         flags=flags,
         scheduler_config=None if custom_scheduler else settings.scheduler.config,
         unsafe_sysctls={machine.name: _unsafe_sysctls(inventory, machine) for machine in inventory.cluster},
+        # Upstream's kubelet starts again if an adoption is undone, or if one of its steps is reverted.
+        nodes_keeping_pods=frozenset(
+            machine.name
+            for machine in inventory.cluster
+            if not adoption and not node_labeling.admits_pods_again(inventory, machine)
+        ),
     )
     return runner.Rehearsal(request=request, sources=tuple(sources), not_rehearsed=tuple(not_rehearsed))
 
