@@ -65,9 +65,11 @@ firewall admits the cluster and hides the metadata service from pods:
     ExecReload=/usr/bin/python3 -IS /etc/kubeforge/firewall.py /etc/kubeforge/firewall.json start
     Before=kubelet.service
     After=ufw.service firewalld.service nftables.service docker.service
+    no PartOf
+    reads=[/etc/kubeforge/firewall.py /etc/kubeforge/firewall.json]
+  default/w1 kubeforge-firewall-reload: |
     PartOf=ufw.service firewalld.service nftables.service
     WantedBy=multi-user.target ufw.service ...
-    reads=[/etc/kubeforge/firewall.py /etc/kubeforge/firewall.json]
 containerd runs pods:
   default/w1 /etc/containerd/config.toml: |
     version=2

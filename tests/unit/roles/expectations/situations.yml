@@ -141,4 +141,4 @@ a role removes its service on request:
   removed/cp1 shell(): script=...still has volumes...
   upstream/w1 /var/lib/gateway: no absent
 firewalld can be restarted although it conflicts with nftables:
-  bundled/cp1 kubeforge-firewall: PartOf=ufw.service firewalld.service
+  bundled/cp1 kubeforge-firewall-reload: PartOf=ufw.service firewalld.service
