@@ -58,7 +58,8 @@ _KEY_FILES = {
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Work that was interrupted or is still running, and the `command` that continues it.
 
-    `subject` names it in a sentence. `machines` are those that a removal has yet to remove.
+    `subject` names it in a sentence. `machines` are those that a removal has yet to remove, or those of a
+    rollout's current wave.
     """
 
     kind: str
@@ -250,12 +251,13 @@ def record_unfinished_rollout(
     remaining: Sequence[str],
     *,
     has_stopped: bool = False,
+    current: Sequence[str] = (),
 ) -> None:
     """Note that the machines in `remaining` still await an operation, which `command` continues.
 
     Publishing every wave would be slow, so other admin hosts learn the progress only once it `has_stopped`.
     """
-    entry = Entry(kind=ROLLOUT, subject=description, command=command)
+    entry = Entry(kind=ROLLOUT, subject=description, command=command, machines=tuple(current))
     if not (completed or has_stopped):
         write(state, entry)
         return

@@ -15,6 +15,8 @@ UNITS = "etc/systemd/system"
 DATASTORE = "var/lib/kube-apiserver/state.db"
 BAD_NODE_PORT_ADDRESSES = "192.0.2.0/24"
 """With this value, kube-proxy starts and serves no NodePort. Only the admin host's health gate notices."""
+BAD_RELEASE = "1.1.0+0badc0de"
+"""Its kube-proxy has the same problem."""
 _CONFIGURATION = re.compile(r"/(?:etc/kubernetes|var/lib/kubelet)/[\w./-]+")
 _OTHER_INPUTS = (
     "/opt/kubeforge/venv/pyvenv.cfg",
@@ -83,7 +85,10 @@ class Machine:
         }
 
     def problem(self, unit: str) -> str:
-        if unit == "kube-proxy" and self.flag(unit, "nodeport-addresses") == BAD_NODE_PORT_ADDRESSES:
+        if unit == "kube-proxy" and (
+            self.flag(unit, "nodeport-addresses") == BAD_NODE_PORT_ADDRESSES
+            or BAD_RELEASE in self.running().get(unit, {}).get("files", {}).values()
+        ):
             return "nodePortAddresses selects none of this node's addresses"
         return ""
 

@@ -8,6 +8,7 @@ import shutil
 import pytest
 
 from control_plane.api import meta
+from tests.interruptions.machines import BAD_RELEASE
 from tests.interruptions.operations import OPERATIONS, Operation
 from tests.interruptions.sites import run_with_output
 
@@ -132,3 +133,16 @@ def test_rollback_leaves_no_journal_and_applies_no_edit(harness):
         code, output = run_with_output(site, "rollback --yes")
         assert code == 0 and "pending edits" in output, output
         assert not has_edits(site) and not site.state.journal_dir.exists()
+
+
+@pytest.mark.parametrize("admin_host", ["same", "new"])
+def test_bad_release_does_not_get_past_a_wave_whose_checks_were_interrupted(harness, admin_host):
+    with harness.site(Operation(release=BAD_RELEASE)) as site:
+        kill_after(site, "cp1 ready")
+        assert BAD_RELEASE in site.machines["cp1"].read("etc/kubeforge/machine.json")
+        if admin_host == "new":
+            site.replace_admin_host()
+        assert "control plane cp1" in run_with_output(site, "plan")[1]
+        assert site.run("up").code == 8, site.output()
+        assert site.cluster.violations() == []
+        assert not any(machine.problem("kube-proxy") for machine in site.machines.values())

@@ -128,10 +128,11 @@ def run(
                 with contextlib.suppress(errors.VerifyError), outcome.recording_failure(wave, revert):
                     gate.wait_until_healthy(initial_health, (), known_problems)
 
-    def record_progress(*, has_stopped: bool = False) -> None:
+    def record_progress(current: Sequence[str] = (), *, has_stopped: bool = False) -> None:
         if checks:
+            done, remaining = outcome.split_names()
             journal.record_unfinished_rollout(
-                state, description, checks.command, *outcome.split_names(), has_stopped=has_stopped
+                state, description, checks.command, done, remaining, has_stopped=has_stopped, current=current
             )
 
     with _ending_together(outcome, threads):
@@ -141,7 +142,7 @@ def run(
             confirm_all_but(2 * at_once - 1 if overlaps else 0)
             if outcome.stopped.is_set():
                 break
-            record_progress()
+            record_progress(wave.machines)
             progress("", f"{number} of {len(waves)}: {', '.join(wave.machines)}")
             work = functools.partial(change_wave, wave, new_units)
             if overlaps:

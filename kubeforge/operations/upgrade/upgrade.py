@@ -20,7 +20,7 @@ from kubeforge.stages.bundle import release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts, immutable_settings, ownership, trust
-from kubeforge.state import identity
+from kubeforge.state import identity, journal
 from kubeforge.state import local as states
 
 FIRST_RELEASE = "0.1.0"
@@ -28,11 +28,15 @@ FIRST_RELEASE = "0.1.0"
 
 
 class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
-    """A planned upgrade. `releases` has each member's current release, and `to` is the target."""
+    """A planned upgrade. `releases` has each member's current release, and `to` is the target.
+
+    `unchecked` machines have the target already, but first return to the release that `releases` names.
+    """
 
     releases: Mapping[str, str]
     to: str
     waves: tuple[Wave, ...]
+    unchecked: frozenset[str] = frozenset()
 
     @property
     def source_releases(self) -> str:
@@ -46,11 +50,15 @@ class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def plan_upgrade(
-    inventory: model.Inventory, facts_by_machine: Mapping[str, facts.Facts], fingerprint: identity.Fingerprint
+    inventory: model.Inventory,
+    facts_by_machine: Mapping[str, facts.Facts],
+    fingerprint: identity.Fingerprint,
+    interrupted: Collection[str] = (),
 ) -> Upgrade | None:
     """Plan the upgrade, or return None if all machines already run this release.
 
     It is also None if rolling would not help: no API server runs, or the only one is changing its datastore.
+    The `interrupted` wave is repeated. Otherwise, a bad release would stay there, and break a second wave.
     """
     running_releases, target = machine_releases(facts_by_machine, fingerprint), release.release_name()
     changed_names = [name for name, old in running_releases.items() if old != target]
@@ -64,8 +72,30 @@ def plan_upgrade(
         or not any(map(_runs_api_server, trust.of_control_plane(inventory, facts_by_machine).values()))
     ):
         return None
-    waves = plan_waves(inventory.machines, changed_names, inventory.settings.upgrade.batch)
-    return Upgrade(releases=running_releases, to=target, waves=waves)
+    batch = inventory.settings.upgrade.batch
+    upgraded = running_releases.keys() - changed_names
+    # Another admin host knows only the first wave, which has passed if a later one has been upgraded.
+    last_waves = plan_waves(inventory.machines, upgraded, batch)[-1:]
+    unchecked = {
+        name: former
+        for name in upgraded.intersection(interrupted)
+        if last_waves[0].machines[-1] in interrupted and (former := facts_by_machine[name].former)
+    }
+    waves = plan_waves(inventory.machines, [*changed_names, *unchecked], batch)
+    return Upgrade(
+        releases=running_releases | unchecked, to=target, waves=waves, unchecked=frozenset(unchecked)
+    )
+
+
+def interrupted_wave(state: states.ClusterState) -> tuple[str, ...]:
+    """Return the machines of the wave in which an upgrade to this release was interrupted."""
+    subject = _describe(release.release_name())
+    entries = journal.entries(state, journal.ROLLOUT)
+    return tuple(name for entry in entries if entry.subject == subject for name in entry.machines)
+
+
+def _describe(target: str) -> str:
+    return f"the upgrade to {target}"
 
 
 def machine_releases(
@@ -113,6 +143,8 @@ def run(
     installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
+    if revert and upgrade.unchecked:
+        _revert_unchecked(upgrade, revert, reporter)
     # Once only workers are left, a backup would not be from before the upgrade, but would replace one.
     if {wave.kind for wave in upgrade.waves} != {"workers"}:
         backup_path = save_backup(installed_inventory, state, reporter.step, now, upgrade)
@@ -154,9 +186,20 @@ def run(
         strict=has_new_rules,
         changes_release=True,
     )
-    description = f"the upgrade to {upgrade.to}"
+    description = _describe(upgrade.to)
     rollout.run(state, upgrade.waves, upgrade_wave, reporter.step, description, revert=revert, checks=checks)
     return changed_by_machine
+
+
+def _revert_unchecked(upgrade: Upgrade, revert: rollout.Change, reporter: progress.Reporter) -> None:
+    """A wave's checks compare with the health before it, so they would accept harm that is already there."""
+    for wave in upgrade.waves:
+        if names := tuple(name for name in wave.machines if name in upgrade.unchecked):
+            reporter.note(f"Repeating the upgrade of {', '.join(names)}, whose checks were interrupted")
+            try:
+                revert(Wave(wave.kind, names))
+            except (errors.ConvergeError, errors.VerifyError) as error:
+                reporter.note(f"warning: the previous release did not come back first: {error.message}")
 
 
 def ansible_limit_arguments(wave: Wave) -> tuple[str, str]:

@@ -229,7 +229,9 @@ def _upgrade(observed: Observed, membership: Membership, request: Request) -> up
     """Raises: errors.UsageError if the limit does not allow it."""
     # A machine that leaves and rejoins is installed again instead.
     reset = {member.name: facts.Facts() for member in membership.first if member.name in observed.facts}
-    pending = upgrade.plan_upgrade(observed.inventory, observed.facts | reset, observed.fingerprint)
+    pending = upgrade.plan_upgrade(
+        observed.inventory, observed.facts | reset, observed.fingerprint, observed.interrupted_wave
+    )
     return limited_runs.upgrade_within_limit(observed.inventory, request.scope, pending)
 
 

@@ -78,6 +78,7 @@ class Observed(msgspec.Struct, kw_only=True):
     facts: dict[str, facts.Facts] = {}
     recognized: recognition.Recognition = recognition.Recognition()
     loss: str = ""
+    interrupted_wave: tuple[str, ...] = ()
     unfinished: record.Record | None = None
     migration: list[schedule.ScheduledStep] = []
     migration_risks: list[str] = []
@@ -179,6 +180,7 @@ def _read_records(wanted: model.Inventory, state: states.ClusterState, request: 
         recorded=members.read(state),
         fingerprint=identity.cluster_fingerprint(state),
         outdated=clouds.machines_to_replace(wanted, state),
+        interrupted_wave=upgrade.interrupted_wave(state),
         has_pushed_images=images.has_pushed_images(wanted, state),
     )
     if not wanted.migration and (unfinished := record.read(state)):
