@@ -95,7 +95,7 @@ class Machine:
     def systemctl(self, *arguments: str) -> tuple[int, str]:
         """Return the exit code and output."""
         verb, *names = (argument for argument in arguments if not argument.startswith("-"))
-        running = self.running()
+        names, running = [name.removesuffix(".service") for name in names], self.running()
         if verb == "show":
             return 0, "\n".join(self._show(name, running.get(name)) for name in names)
         for name in names:
