@@ -165,21 +165,13 @@ def test_service_answers_through_ufw_and_up_and_status_name_dead_addresses(
         assert problem in failure_of_up(cluster)
 
 
-def test_rules_are_maintained_while_ufw_is_stopped_and_after_it_restarts(
+def test_rules_are_maintained_while_ufw_is_stopped_and_after_it_starts(
     cluster: Cluster, servers: machines.Servers
 ) -> None:
-    def has_rules() -> bool:
-        return "--dport 10250" in servers.shell("w1", "iptables -S")
-
-    assert has_rules()
-    servers.shell("w1", "systemctl start ufw; systemctl stop ufw; iptables -F; iptables -X")
-    eventually(has_rules, what="the rules are restored")
-    reloaded = "systemctl show --value --property=ExecReload kubeforge-firewall"
-    for action in ("start", "restart"):
-        before = servers.shell("w1", reloaded)
-        servers.shell("w1", f"systemctl {action} ufw")
-        eventually(lambda: servers.shell("w1", reloaded), before.__ne__, what=f"the reload after a {action}")
-    eventually(lambda: not problems(cluster), what="a healthy cluster")
+    for script in ("systemctl start ufw; systemctl stop ufw; iptables -F INPUT", "systemctl start ufw"):
+        servers.shell("w1", script)
+        eventually(lambda: "KUBEFORGE" in servers.shell("w1", "iptables -S INPUT"), what="the rules")
+        eventually(lambda: not problems(cluster), what="a healthy cluster")
 
 
 def test_up_and_status_name_a_gateway_that_does_not_answer(

@@ -131,7 +131,11 @@ def test_services_load_only_the_bundled_libraries(cluster, servers):
 
 
 def test_firewalld_restarts_beside_the_cluster(cluster, servers):
+    """Without the cluster's policies, it is like one that was installed after the cluster."""
+    servers.shell("rocky", "systemctl stop firewalld; rm /etc/firewalld/*/kubeforge-*")
     servers.shell("rocky", "systemctl restart firewalld; firewall-cmd --state")
+    policies = "firewall-cmd --get-active-policies || true"
+    eventually(lambda: "kubeforge-input" in servers.shell("rocky", policies), what="the cluster's policies")
     script = "systemctl is-active NetworkManager kubeforge-firewall || true"
     eventually(lambda: servers.shell("rocky", script).split() == ["active"] * 2, what="the ports are opened")
     assert_converged(cluster)

@@ -388,7 +388,7 @@ FEATURES = (
         checks=("firewall",),
         runs=lambda inventory, machine: True,
         role="base",
-        other_units=("kubeforge-firewall", "kubeforge-firewall-reload"),
+        other_units=("kubeforge-firewall",),
         removable=False,
     ),
     # Tunnels come first, because each of their packets passes the firewall's list.

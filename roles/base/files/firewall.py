@@ -859,6 +859,9 @@ def watch(configuration: Configuration, seconds: float) -> None:
                 print("another program changed the firewall; put the cluster's rules back", flush=True)
                 for warning in warnings(configuration, Path("/etc/kubeforge")):
                     print(warning, flush=True)
+            if configuration.rules and not any(FIREWALLD.glob("*/kubeforge-*")) and _is_firewalld_running():
+                apply_firewalld(configuration)
+                print("firewalld has started without the cluster's policies; added them", flush=True)
             checked_generation = generation
         except subprocess.CalledProcessError as error:
             print(f"{error.cmd[0]} failed and will be retried: {error.stderr.strip()}", flush=True)

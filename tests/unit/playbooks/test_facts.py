@@ -39,15 +39,6 @@ def test_runc_needs_the_hosts_profile_where_unconfined_processes_are_restricted(
     assert facts.needs_runc_profile(str(tmp_path)) is is_needed
 
 
-@pytest.mark.parametrize("directory", ["lib", "usr/lib"], ids=["Debian", "SLES 15"])
-def test_firewalls_that_an_installed_one_stops_are_reported(tmp_path, directory):
-    assert facts.displaced_firewalls(str(tmp_path)) == []
-    (tmp_path / directory / "systemd/system").mkdir(parents=True)
-    unit = "[Unit]\nConflicts=iptables.service nftables.service\nBefore=ufw.service\n"
-    (tmp_path / directory / "systemd/system/firewalld.service").write_text(unit)
-    assert facts.displaced_firewalls(str(tmp_path)) == ["nftables.service"]
-
-
 def test_nvidia_runtime_is_found_where_preflight_looks_for_it(tmp_path):
     assert facts.NVIDIA_PATHS == runtimes.NVIDIA_PATHS
     program = tmp_path / "usr/bin/nvidia-container-runtime"

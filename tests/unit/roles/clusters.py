@@ -306,7 +306,7 @@ CLUSTERS = {
     ),
     "bundled": Cluster(
         _inventory(_BUNDLED, control_plane="cp1 cp2 cp3"),
-        facts={"system": "rocky", "release": "9.6", "displaced_firewalls": ["nftables.service"]},
+        facts={"system": "rocky", "release": "9.6"},
         python="3.13",
         prepare_state=_bundle_packages,
     ),

@@ -53,7 +53,6 @@ ROOT_SERVICE |= {"SystemCallFilter", "RestrictAddressFamilies", "UMask"}
 #: The units that do not keep running.
 JOBS = {"kubeforge-firewall", "cluster-backup", "cluster-backup.timer", "kubeforge-volume-store"}
 JOBS |= {"kubeforge-volume-store.socket", "kubeforge-volume-backup", "kubeforge-volume-backup.timer"}
-JOBS |= {"kubeforge-firewall-reload"}
 #: The protections and capabilities of each unit that runs as root. All others have every protection.
 ROOT_UNITS = {
     "kubelet": ({"RestrictRealtime", "LockPersonality", "SystemCallArchitectures"}, None),
@@ -225,8 +224,8 @@ def test_service_restarts_when_its_unit_files_or_code_change_and_only_then(machi
         is_ours = unit in component_flags.TABLES or unit in FLAG_MODULES
         assert causes <= own_files | {"runtime"}, unit
         assert ("runtime" in causes) == (f"{VENV}/pyvenv.cfg" in reads) == is_ours, unit
-        # The module compares these with their units' files by itself.
-        if unit not in ("gateway-haproxy", "kubeforge-firewall", "kubeforge-firewall-reload"):
+        # The module compares these two with their units' files by itself.
+        if unit not in ("gateway-haproxy", "kubeforge-firewall"):
             assert {path for path in own_files if path.startswith(f"{UNIT_DIRECTORY}/{unit}.")} <= causes, (
                 unit
             )

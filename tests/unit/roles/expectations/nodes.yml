@@ -66,10 +66,8 @@ firewall admits the cluster and hides the metadata service from pods:
     Before=kubelet.service
     After=ufw.service firewalld.service nftables.service docker.service
     no PartOf
-    reads=[/etc/kubeforge/firewall.py /etc/kubeforge/firewall.json]
-  default/w1 kubeforge-firewall-reload: |
-    PartOf=ufw.service firewalld.service nftables.service
     WantedBy=multi-user.target ufw.service ...
+    reads=[/etc/kubeforge/firewall.py /etc/kubeforge/firewall.json]
 containerd runs pods:
   default/w1 /etc/containerd/config.toml: |
     version=2

@@ -140,5 +140,3 @@ a role removes its service on request:
   removed/cp1 /etc/kubernetes/log-shipper.json /var/log/log-shipper: absent
   removed/cp1 shell(): script=...still has volumes...
   upstream/w1 /var/lib/gateway: no absent
-firewalld can be restarted although it conflicts with nftables:
-  bundled/cp1 kubeforge-firewall-reload: PartOf=ufw.service firewalld.service

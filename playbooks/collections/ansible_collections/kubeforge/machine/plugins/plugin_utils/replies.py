@@ -51,7 +51,6 @@ _MACHINE = {
     "inotify_limits": Map(_WORD, int),
     "systemd": int,
     "network_manager": bool,
-    "displaced_firewalls": [_WORD],
     "resolver": _PATH,
     "moved_directories": [_WORD],
 }

@@ -220,7 +220,6 @@ def uninstall_kubeforge(etcd_data: str) -> None:
     """Uninstall KubeForge from a machine that runs its previous components again. Packages stay."""
     if not adoption_files.is_saved():
         return
-    systemd.systemctl("disable", "--now", "kubeforge-firewall-reload")
     systemd.systemctl("disable", "--now", "kubeforge-firewall")
     adoption_files.restore_shared_files()
     remove_installed_files()

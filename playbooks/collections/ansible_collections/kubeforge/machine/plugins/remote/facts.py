@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-import itertools
 import os
 import platform
 import re
@@ -101,16 +100,6 @@ def systemd_version() -> int:
     return 0
 
 
-def displaced_firewalls(top: str = "") -> list[str]:
-    """Return the units that systemd stops when an installed ufw or firewalld starts."""
-    names = set()
-    for directory, name in itertools.product(("lib", "usr/lib"), ("ufw", "firewalld")):
-        for path in glob.glob(f"{top}/{directory}/systemd/system/{name}.service"):
-            with open(path, errors="replace") as file:
-                names.update(" ".join(re.findall(r"^Conflicts=(.*)", file.read(), re.MULTILINE)).split())
-    return sorted(names & {"ufw.service", "firewalld.service", "nftables.service"})
-
-
 def pod_resolv_conf_path(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
     """Return a resolv.conf that works in pods, which cannot reach systemd-resolved's 127.0.0.53."""
     if not os.path.exists(own) or not os.path.exists(resolved):
@@ -138,7 +127,6 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "inotify_limits": inotify_limits(),
         "systemd": systemd_version(),
         "network_manager": bool(shutil.which("NetworkManager", path="/usr/sbin:/usr/bin")),
-        "displaced_firewalls": displaced_firewalls(),
         "resolver": pod_resolv_conf_path(),
         "moved_directories": [
             unit for unit, usual in ownership.DIRECTORIES.items() if ownership.directory_of(unit) != usual
