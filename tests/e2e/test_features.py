@@ -168,10 +168,10 @@ def test_service_answers_through_ufw_and_up_and_status_name_dead_addresses(
 def test_rules_are_maintained_while_ufw_is_stopped_and_after_it_starts(
     cluster: Cluster, servers: machines.Servers
 ) -> None:
-    for script in ("systemctl start ufw; systemctl stop ufw; iptables -F INPUT", "systemctl start ufw"):
-        servers.shell("w1", script)
-        eventually(lambda: "KUBEFORGE" in servers.shell("w1", "iptables -S INPUT"), what="the rules")
-        eventually(lambda: not problems(cluster), what="a healthy cluster")
+    for action in ("stop", "start"):
+        servers.shell("w1", f"systemctl start ufw; systemctl {action} ufw; iptables -F KUBEFORGE-INPUT")
+        eventually(lambda: "-A " in servers.shell("w1", "iptables -S KUBEFORGE-INPUT"), what="the rules")
+        eventually(lambda: problems(cluster), lambda text: not text, what="a healthy status")
 
 
 def test_up_and_status_name_a_gateway_that_does_not_answer(
