@@ -8,6 +8,8 @@ import shutil
 import pytest
 
 from control_plane.api import meta
+from kubeforge.operations.upgrade import lasting_changes
+from kubeforge.state import journal
 from tests.interruptions.machines import BAD_RELEASE
 from tests.interruptions.operations import OPERATIONS, Operation
 from tests.interruptions.sites import run_with_output
@@ -135,14 +137,24 @@ def test_rollback_leaves_no_journal_and_applies_no_edit(harness):
         assert not has_edits(site) and not site.state.journal_dir.exists()
 
 
-@pytest.mark.parametrize("admin_host", ["same", "new"])
-def test_bad_release_does_not_get_past_a_wave_whose_checks_were_interrupted(harness, admin_host):
+@pytest.mark.parametrize(("point", "admin_host"), [("cp1 unit kube-proxy", "same"), ("cp1 ready", "new")])
+def test_bad_release_does_not_get_past_an_interrupted_wave(harness, point, admin_host):
     with harness.site(Operation(release=BAD_RELEASE)) as site:
-        kill_after(site, "cp1 ready")
-        assert BAD_RELEASE in site.machines["cp1"].read("etc/kubeforge/machine.json")
+        kill_after(site, point)
+        assert site.machines["cp1"].problem("kube-proxy")
         if admin_host == "new":
             site.replace_admin_host()
         assert "control plane cp1" in run_with_output(site, "plan")[1]
         assert site.run("up").code == 8, site.output()
         assert site.cluster.violations() == []
         assert not any(machine.problem("kube-proxy") for machine in site.machines.values())
+
+
+def test_interrupted_wave_is_not_reverted_to_an_old_address(harness):
+    with harness.site(OPERATIONS["upgrade"]) as site:
+        kill_after(site, "cp1 ready")
+        change = {"release": site.operation.release, "subject": "the address of cp1"}
+        journal.write_record(lasting_changes._path(site.state), change)
+        run = site.run("up")
+        assert run.code == 0, site.output()
+        assert not [write for write in run.writes if "cp1 rollback" in str(write)]

@@ -13,7 +13,7 @@ from kubeforge import errors, progress
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.upgrade import draining, gateway_ports, rollout
+from kubeforge.operations.upgrade import draining, gateway_ports, lasting_changes, rollout
 from kubeforge.operations.upgrade.waves import Wave, plan_waves
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import release
@@ -30,7 +30,7 @@ FIRST_RELEASE = "0.1.0"
 class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
     """A planned upgrade. `releases` has each member's current release, and `to` is the target.
 
-    `unchecked` machines have the target already, but first return to the release that `releases` names.
+    `unchecked` machines have some or all of the target, and first return to their entry in `releases`.
     """
 
     releases: Mapping[str, str]
@@ -81,7 +81,13 @@ def plan_upgrade(
         for name in upgraded.intersection(interrupted)
         if last_waves[0].machines[-1] in interrupted and (former := facts_by_machine[name].former)
     }
-    waves = plan_waves(inventory.machines, [*changed_names, *unchecked], batch)
+    # A machine saves its release before the first change, and reports the new one only after the last.
+    unchecked |= {
+        name: running_releases[name]
+        for name in changed_names
+        if facts_by_machine[name].former == running_releases[name]
+    }
+    waves = plan_waves(inventory.machines, {*changed_names, *unchecked}, batch)
     return Upgrade(
         releases=running_releases | unchecked, to=target, waves=waves, unchecked=frozenset(unchecked)
     )
@@ -144,7 +150,7 @@ def run(
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
     if revert and upgrade.unchecked:
-        _revert_unchecked(upgrade, revert, reporter)
+        _revert_unchecked(state, upgrade, revert, reporter)
     # Once only workers are left, a backup would not be from before the upgrade, but would replace one.
     if {wave.kind for wave in upgrade.waves} != {"workers"}:
         backup_path = save_backup(installed_inventory, state, reporter.step, now, upgrade)
@@ -191,14 +197,18 @@ def run(
     return changed_by_machine
 
 
-def _revert_unchecked(upgrade: Upgrade, revert: rollout.Change, reporter: progress.Reporter) -> None:
+def _revert_unchecked(
+    state: states.ClusterState, upgrade: Upgrade, revert: rollout.Change, reporter: progress.Reporter
+) -> None:
     """A wave's checks compare with the health before it, so they would accept harm that is already there."""
     for wave in upgrade.waves:
         if names := tuple(name for name in wave.machines if name in upgrade.unchecked):
-            reporter.note(f"Repeating the upgrade of {', '.join(names)}, whose checks were interrupted")
+            reporter.note(f"Repeating the upgrade of {', '.join(names)}, which was interrupted")
             try:
+                for name in names:
+                    lasting_changes.refuse_rollback(state, [upgrade.to], upgrade.releases[name])
                 revert(Wave(wave.kind, names))
-            except (errors.ConvergeError, errors.VerifyError) as error:
+            except (errors.ConvergeError, errors.StateError, errors.VerifyError) as error:
                 reporter.note(f"warning: the previous release did not come back first: {error.message}")
 
 

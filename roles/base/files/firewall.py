@@ -843,6 +843,16 @@ def _ruleset_generation() -> bytes | None:
     return reply[24:28] if struct.unpack_from("=H", reply, 4)[0] == _NEW_GENERATION else None
 
 
+def add_firewalld_policies(configuration: Configuration) -> None:
+    """Leave none of our files after a failure, because they would keep the next attempt from reloading."""
+    try:
+        apply_firewalld(configuration)
+    except subprocess.CalledProcessError:
+        for path in FIREWALLD.glob("*/kubeforge-*"):
+            path.unlink()
+        raise
+
+
 def watch(configuration: Configuration, seconds: float) -> None:
     """Restore our rules after a flush, and move them behind rules that the administrator has added."""
     checked_generation = None
@@ -860,7 +870,7 @@ def watch(configuration: Configuration, seconds: float) -> None:
                 for warning in warnings(configuration, Path("/etc/kubeforge")):
                     print(warning, flush=True)
             if configuration.rules and not any(FIREWALLD.glob("*/kubeforge-*")) and _is_firewalld_running():
-                apply_firewalld(configuration)
+                add_firewalld_policies(configuration)
                 print("firewalld has started without the cluster's policies; added them", flush=True)
             checked_generation = generation
         except subprocess.CalledProcessError as error:
