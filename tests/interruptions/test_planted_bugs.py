@@ -7,6 +7,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import rollout, undo, 
 
 from kubeforge.inventory import members
 from kubeforge.operations.membership import credentials
+from kubeforge.operations.upgrade import upgrade
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.pki import rotation
 from kubeforge.state import journal
@@ -43,6 +44,7 @@ def keep_an_unchecked_wave(patch):
 
 def restart_only_what_this_run_has_changed(patch):
     patch.setattr(unit, "latest_mtime", lambda patterns: 0.0)
+    patch.setattr(upgrade, "_revert_unchecked", lambda *_: None)  # Its restarts would hide that.
 
 
 def resume_a_rotation_at_its_last_step(patch):
