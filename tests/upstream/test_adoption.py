@@ -279,12 +279,6 @@ def test_adoption_undo_restores_the_files_and_restarts_no_container(cluster):
         busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
     cluster.assert_works(releases.upstream_version())
     assert cluster.files() == cluster.original_files
-    # Restoring the DaemonSet's template has not replaced its pods a second time.
-    proxy = cluster.get("daemonset/kube-proxy", namespace="kube-system")
-    generation = proxy["metadata"]["annotations"]["deprecated.daemonset.template.generation"]
-    selector = f"--selector=k8s-app=kube-proxy,pod-template-generation!={generation}"
-    kept = cluster.get("pods", selector, namespace="kube-system")["items"]
-    assert len(kept) == proxy["status"]["updatedNumberScheduled"] == proxy["status"]["desiredNumberScheduled"]
 
 
 def test_adoption_can_keep_upstream_binaries_and_be_undone(cluster):

@@ -6,24 +6,22 @@ a label, without replacing its pods, so that labelling a node stops the pod on t
 
 from __future__ import annotations
 
-import contextlib
 import copy
-import json
 from collections.abc import Sequence
 from typing import Any
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
-from control_plane.api.resources import CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS, GroupVersionResource
+from control_plane.api.resources import DAEMON_SETS, NODES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import api_session, resources
+from kubeforge import api_session, resources, waiting
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.workflows.adoption import objects
 
 LABEL = "kubeforge.io/adopted"
-_REVISION_LABEL = "controller-revision-hash"
+_STALL_SECONDS = 60.0
 _REQUIRED_RBAC_NAMES = ("kubeforge-machines", "kubeforge:machines", "kubeforge:kubelet-api-admin")
 """What our control plane needs. The other built-in objects replace kubeadm's, and wait for `--finish`."""
 _UPSTREAM_ROLE_PREFIX = "kubeforge:upstream:"
@@ -79,33 +77,27 @@ async def set_adopted_label(api: rest.Client, names: Sequence[str], value: str |
         await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
 
 
-async def _assign_pods_to_original_revision(api: rest.Client) -> None:
-    """Keep the restored DaemonSet from replacing the pods that it has just started again.
-
-    They equal those of its original template, because the controller overwrites the required node affinity.
-    """
-    uid = meta.uid_of(await objects.find_kube_system_object(api, DAEMON_SETS, "kube-proxy"))
-    revisions = [
-        revision
-        for revision in (await api.list(CONTROLLER_REVISIONS, "kube-system")).items
-        if any(owner["uid"] == uid for owner in meta.metadata(revision).get("ownerReferences") or ())
-    ]
-    ours = [revision for revision in revisions if LABEL in json.dumps(revision["data"])]
-    if len(ours) != 1 or len(revisions) == 1:  # The template was edited meanwhile, or its history is gone.
-        return
-    original = max((item for item in revisions if item not in ours), key=lambda item: item["revision"])
-    patch = {"metadata": {"labels": {_REVISION_LABEL: meta.labels_of(original)[_REVISION_LABEL]}}}
-    selector = f"{_REVISION_LABEL}={meta.labels_of(ours[0])[_REVISION_LABEL]}"
-    for pod in (await api.list(PODS, "kube-system", label_selector=selector)).items:
-        with contextlib.suppress(api_errors.StatusError):  # Such a pod is gone, or will only be replaced.
-            await api.patch(PODS, meta.name_of(pod), patch, "kube-system")
+async def _wait_for_kube_proxy(api: rest.Client) -> None:
+    """Wait while the restored DaemonSet replaces its pods. A node that is down must not block the undo."""
+    last_counts, changed_at = None, waiting.now()
+    while waiting.now() - changed_at < _STALL_SECONDS:
+        daemon_set = await api.get(DAEMON_SETS, "kube-proxy", "kube-system")
+        status = daemon_set.get("status") or {}
+        counts = [status.get(key, 0) for key in ("updatedNumberScheduled", "numberAvailable")]
+        is_current = status.get("observedGeneration") == daemon_set["metadata"]["generation"]
+        if is_current and min(counts) >= status.get("desiredNumberScheduled", 0):
+            return
+        if counts != last_counts:
+            last_counts, changed_at = counts, waiting.now()
+        await waiting.sleep(0.5)
 
 
 async def undo_adoption_changes(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
     await api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
-        await _assign_pods_to_original_revision(api)
         await _patch_kube_proxy(api, **proxy)
+        if proxy["strategy"]["type"] == "RollingUpdate":
+            await _wait_for_kube_proxy(api)
     for obj in _required_rbac_objects(inventory):
         await _delete_if_exists(
             api,
