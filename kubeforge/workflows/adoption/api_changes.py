@@ -79,17 +79,16 @@ async def set_adopted_label(api: rest.Client, names: Sequence[str], value: str |
 
 async def _wait_for_kube_proxy(api: rest.Client) -> None:
     """Wait while the restored DaemonSet replaces its pods. A node that is down must not block the undo."""
-    last_counts, changed_at = None, waiting.now()
-    while waiting.now() - changed_at < _STALL_SECONDS:
+    timeout = waiting.ProgressTimeout(_STALL_SECONDS)
+    while not timeout.is_expired:
         daemon_set = await api.get(DAEMON_SETS, "kube-proxy", "kube-system")
         status = daemon_set.get("status") or {}
         counts = [status.get(key, 0) for key in ("updatedNumberScheduled", "numberAvailable")]
         is_current = status.get("observedGeneration") == daemon_set["metadata"]["generation"]
         if is_current and min(counts) >= status.get("desiredNumberScheduled", 0):
             return
-        if counts != last_counts:
-            last_counts, changed_at = counts, waiting.now()
-        await waiting.sleep(0.5)
+        timeout.observe_state(counts)
+        await waiting.sleep(timeout.poll_interval)
 
 
 async def undo_adoption_changes(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
