@@ -14,7 +14,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import DAEMON_SETS, NODES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import api_session, resources, waiting
+from kubeforge import api_session, progress, resources, waiting
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -77,26 +77,42 @@ async def set_adopted_label(api: rest.Client, names: Sequence[str], value: str |
         await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
 
 
-async def _wait_for_kube_proxy(api: rest.Client) -> None:
+async def _wait_for_kube_proxy(api: rest.Client, reporter: progress.Reporter) -> None:
     """Wait while the restored DaemonSet replaces its pods. A node that is down must not block the undo."""
-    timeout = waiting.ProgressTimeout(_STALL_SECONDS)
-    while not timeout.is_expired:
+    timeout = api_session.wait_for(api, _STALL_SECONDS, report=lambda text: reporter.step("", text))
+    while True:
         daemon_set = await api.get(DAEMON_SETS, "kube-proxy", "kube-system")
         status = daemon_set.get("status") or {}
-        counts = [status.get(key, 0) for key in ("updatedNumberScheduled", "numberAvailable")]
-        is_current = status.get("observedGeneration") == daemon_set["metadata"]["generation"]
-        if is_current and min(counts) >= status.get("desiredNumberScheduled", 0):
+        updated, available, desired = (
+            status.get(key, 0)
+            for key in ("updatedNumberScheduled", "numberAvailable", "desiredNumberScheduled")
+        )
+        reason = "kube-proxy's DaemonSet has not started to replace its pods"
+        if status.get("observedGeneration") == daemon_set["metadata"]["generation"]:
+            if min(updated, available) >= desired:
+                return
+            reason = f"of kube-proxy's {desired} pods, {updated} are replaced and {available} are available"
+        try:
+            await timeout.sleep(reason, state=reason)
+        except waiting.TimedOut:
+            reporter.note(
+                f"warning: {reason}. Services may not work on every node. To follow the update, run: "
+                "kubectl -n kube-system rollout status daemonset/kube-proxy"
+            )
             return
-        timeout.observe_state(counts)
-        await waiting.sleep(timeout.poll_interval)
 
 
-async def undo_adoption_changes(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
+async def undo_adoption_changes(
+    api: rest.Client,
+    inventory: model.Inventory,
+    proxy: dict[str, Any],
+    reporter: progress.Reporter | None = None,
+) -> None:
     await api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
         await _patch_kube_proxy(api, **proxy)
         if proxy["strategy"]["type"] == "RollingUpdate":
-            await _wait_for_kube_proxy(api)
+            await _wait_for_kube_proxy(api, reporter or progress.SilentReporter())
     for obj in _required_rbac_objects(inventory):
         await _delete_if_exists(
             api,

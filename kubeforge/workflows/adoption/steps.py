@@ -276,7 +276,7 @@ class Adoption:
             objects.call_as_admin(
                 state,
                 lambda api: api_changes.undo_adoption_changes(
-                    api, self._inventory, self._adoption_record.proxy
+                    api, self._inventory, self._adoption_record.proxy, self._context.reporter
                 ),
             )
             self._run_playbook("remove")
