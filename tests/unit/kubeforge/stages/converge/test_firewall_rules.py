@@ -1,6 +1,7 @@
 """Which ports each machine opens in its host firewall."""
 
 import runpy
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -80,3 +81,29 @@ def test_firewalld_zones_restrict_a_public_port_if_they_may_allow_it_for_some(tm
     configuration = program["Configuration"]({"machines": ["198.51.100.9"]}, rules, [], [])
     listing = f"block\n  target: %%REJECT%%\n\n{zone}\n"
     assert ("6443" in program["firewalld_restrictions"](configuration, listing)) == is_restricted
+
+
+_FIREWALL_CMD = """#!/bin/sh
+[ "$1" = --reload ] || exit 0
+echo reload >> "$0.log"
+test -e "$0.works"
+"""
+
+
+def test_failed_reload_of_firewalld_is_repeated_once(tmp_path, monkeypatch):
+    command = tmp_path / "firewall-cmd"
+    command.write_text(_FIREWALL_CMD)
+    command.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    source = (Path(__file__).parents[5] / "roles/base/files/firewall.py").read_text()
+    (tmp_path / "firewall.py").write_text(source.replace("/etc/firewalld", str(tmp_path)))
+    program = runpy.run_path(str(tmp_path / "firewall.py"))
+    rules = [program["Rule"]("tcp", "6443", public=True)]
+    configuration = program["Configuration"]({"machines": ["198.51.100.9"]}, rules, [], [])
+    with pytest.raises(subprocess.CalledProcessError):
+        program["add_firewalld_policies"](configuration)
+    (tmp_path / "firewall-cmd.works").touch()
+    for _ in range(2):
+        program["add_firewalld_policies"](configuration)
+    assert (tmp_path / "firewall-cmd.log").read_text().split() == ["reload"] * 2
+    assert any(tmp_path.glob("policies/kubeforge-*"))
