@@ -2,8 +2,18 @@
 
 import yaml
 
-from tests.e2e.cluster import Cluster, container, copy_inventory, service, web_deployment, workload
+from tests.e2e.cluster import (
+    Cluster,
+    container,
+    copy_inventory,
+    eventually,
+    service,
+    web_deployment,
+    workload,
+)
 from tests.e2e.upgrade_traffic import NAMESPACE, TAKES_ALL, database_manifests, run_command_under_traffic
+
+_REQUESTS = 30
 
 
 def ha_inventory(name, network):
@@ -56,4 +66,12 @@ def assert_pods_start_and_stop(cluster: Cluster):
     cluster.kubectl("-n", NAMESPACE, "rollout", "restart", "deployment/web")
     cluster.kubectl("-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=120s", seconds=130)
     cluster.wait(*old, condition="delete", namespace=NAMESPACE, seconds=120)
-    assert "web-" in cluster.kubectl("-n", NAMESPACE, "exec", "db-0", "--", "wget", "-qO-", "http://web")
+    # Upstream's kube-proxy pauses for a second between updates, and these pods stop sooner than that.
+    # With a rule for an old pod, the requests would not all succeed.
+    requests = f"for _ in $(seq {_REQUESTS}); do httpget -T 2 http://web || break; done"
+    eventually(
+        lambda: cluster.kubectl("-n", NAMESPACE, "exec", "db-0", "--", "sh", "-c", requests),
+        lambda answers: answers.count("web-") == _REQUESTS,
+        seconds=10,
+        what="a Service without the old pods",
+    )
