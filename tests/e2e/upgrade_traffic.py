@@ -76,6 +76,6 @@ def run_command_under_traffic(
     )
     figures = f"{verb}, {elapsed:.0f} s: {summary}"
     assert load.written and not load.lost, figures
-    assert load.response_count and not load.unanswered, figures
+    assert load.response_count and not load.unanswered, f"{figures}; unanswered: {load.unanswered}"
     assert running_containers(cluster) == before
     return figures
