@@ -166,7 +166,5 @@ class Traffic:
                 raise ValueError(response[:80])
             self.response_count += 1
         except (OSError, TimeoutError, ValueError) as error:
-            seconds = time.perf_counter() - started_at
-            self.unanswered.append(
-                f"{type(error).__name__} {error} after {seconds:.1f} s, at {time.strftime('%T')}"
-            )
+            when = f"after {time.perf_counter() - started_at:.1f} s, at {time.strftime('%T')}"
+            self.unanswered.append(f"{type(error).__name__} {error} {when}")
