@@ -60,6 +60,20 @@ def run_without_disruption(cluster: Cluster, *command):
     print(run_command_under_traffic(cluster, *command, writes=16, questions=10))
 
 
+def run_with_upstream_kubelets(cluster: Cluster, *command):
+    """Like `run_without_disruption`, for a command that starts upstream's kubelet beside running pods.
+
+    Before 1.35, that kubelet reports each pod with a readiness probe as not ready until its first probe.
+    Both pods of the Service are on one node, so it would be without endpoints for that moment.
+    """
+    patch = ("-n", NAMESPACE, "patch", "service/web", "-p")
+    cluster.kubectl(*patch, '{"spec": {"publishNotReadyAddresses": true}}')
+    try:
+        run_without_disruption(cluster, *command)
+    finally:
+        cluster.kubectl(*patch, '{"spec": {"publishNotReadyAddresses": false}}')
+
+
 def assert_pods_start_and_stop(cluster: Cluster):
     """Replaces the pods of a Deployment, which takes the controllers, the scheduler and the kubelet."""
     old = cluster.kubectl("-n", NAMESPACE, "get", "pods", "-l", "app=web", "-o", "name").split()

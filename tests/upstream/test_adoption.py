@@ -276,7 +276,7 @@ def test_adoption_restarts_no_container_and_loses_no_request(cluster):
 
 def test_adoption_undo_restores_the_files_and_restarts_no_container(cluster):
     with watch_health_check_port(cluster):
-        busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
+        busy.run_with_upstream_kubelets(cluster, "adopt", "--undo", "--yes")
     cluster.assert_works(releases.upstream_version())
     assert cluster.files() == cluster.original_files
 
@@ -287,12 +287,12 @@ def test_adoption_can_keep_upstream_binaries_and_be_undone(cluster):
         cluster, upstream={"version": version, "path": str(releases.UPSTREAM), "components": ["all"]}
     )
     try:
-        busy.run_without_disruption(cluster, "adopt", "--yes")
+        busy.run_with_upstream_kubelets(cluster, "adopt", "--yes")
         cluster.assert_works(version)
         assert cluster.kubeadm.shell("cp1", "systemctl is-active companion-controllers").strip() == "active"
         occupy_health_check_port_during_handover(cluster)
         with watch_health_check_port(cluster):
-            busy.run_without_disruption(cluster, "adopt", "--undo", "--yes")
+            busy.run_with_upstream_kubelets(cluster, "adopt", "--undo", "--yes")
     finally:
         busy.update_settings(cluster, upstream={})
     assert cluster.files() == cluster.original_files

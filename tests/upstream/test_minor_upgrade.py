@@ -68,7 +68,7 @@ def running_versions(cluster):
 def run_without_restarts(cluster, *command):
     """A single API server is unavailable while it restarts, so only an HA cluster is tested under load."""
     if len(cluster.addresses) > 1:
-        busy.run_without_disruption(cluster, *command)
+        busy.run_with_upstream_kubelets(cluster, *command)
     else:
         before = running_containers(cluster)
         print(cluster.kubeforge(*command, seconds=900).stdout)

@@ -43,7 +43,7 @@ def test_one_api_server_switches_to_upstream_after_confirmation(cluster):
 
 def test_all_components_switch_to_upstream(cluster):
     select_upstream_components(cluster, components=["all"])
-    busy.run_without_disruption(cluster, "up", "--yes")
+    busy.run_with_upstream_kubelets(cluster, "up", "--yes")
     assert [len(names) for names in running_upstream_components(cluster).values()] == [5, 5, 5, 2]
     busy.assert_pods_start_and_stop(cluster)
 
