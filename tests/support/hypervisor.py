@@ -40,9 +40,13 @@ def _connect_when_ready(uri: str, log: Path) -> Virsh:
     return Virsh(uri)
 
 
-def _kvm_is_only_for_root() -> bool:
+def _kvm_is_unusable() -> bool:
+    """Whether there is a KVM device that QEMU cannot open, or on which an ordinary image does not boot."""
     device = Path("/dev/kvm")
-    return device.exists() and not command.succeeds(
+    if not device.exists():
+        return False
+    # PVM provides the device without hardware support, for guest kernels that were built for it.
+    return Path("/sys/module/kvm_pvm").exists() or not command.succeeds(
         ["runuser", "--user=libvirt-qemu", "--", "test", "-w", str(device)]
     )
 
@@ -58,8 +62,8 @@ def running_libvirtd(directory: Path) -> Iterator[Virsh]:
     (directory / "log/qemu").mkdir(exist_ok=True)
     (directory / "etc/qemu.conf").write_text(_QEMU)
     (directory / "etc/libvirtd.conf").write_text('auth_unix_rw = "none"\nunix_sock_rw_perms = "0700"\n')
-    if _kvm_is_only_for_root():
-        # libvirt would offer KVM although QEMU cannot open it. Hide it from this daemon, so that it emulates.
+    if _kvm_is_unusable():
+        # libvirt would offer KVM all the same. Hide it from this daemon, so that it emulates.
         (directory / "no-kvm").touch(mode=0o600)
         script += " && mount --bind no-kvm /dev/kvm"
     script += " && exec libvirtd --pid-file /run/libvirt/libvirtd.pid"
