@@ -102,6 +102,21 @@ async def _wait_for_kube_proxy(api: rest.Client, reporter: progress.Reporter) ->
             return
 
 
+async def _restore_kube_proxy(api: rest.Client, proxy: dict[str, Any], reporter: progress.Reporter) -> None:
+    """Restore the DaemonSet's fields. Its absence must not block an undo, which has no way back."""
+    try:
+        await _patch_kube_proxy(api, **proxy)
+        if proxy["strategy"]["type"] == "RollingUpdate":
+            await _wait_for_kube_proxy(api, reporter)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise
+        reporter.note(
+            "warning: the DaemonSet kube-system/kube-proxy was deleted during the adoption, so Services "
+            "may not work. Unless you have replaced kube-proxy, recreate it with kubeadm or kubespray."
+        )
+
+
 async def undo_adoption_changes(
     api: rest.Client,
     inventory: model.Inventory,
@@ -110,9 +125,7 @@ async def undo_adoption_changes(
 ) -> None:
     await api_session.wait_for_api_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
-        await _patch_kube_proxy(api, **proxy)
-        if proxy["strategy"]["type"] == "RollingUpdate":
-            await _wait_for_kube_proxy(api, reporter or progress.SilentReporter())
+        await _restore_kube_proxy(api, proxy, reporter or progress.SilentReporter())
     for obj in _required_rbac_objects(inventory):
         await _delete_if_exists(
             api,
