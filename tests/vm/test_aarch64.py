@@ -20,21 +20,26 @@ _PACKAGES = ("linux-image-cloud-arm64", *(set(image.SERVICE_PACKAGES) - {"haprox
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[qemu.Server]:
     if not shutil.which("qemu-system-aarch64") or not command.succeeds(["arch-test", "arm64"]):
         pytest.skip("needs qemu-system-arm, arch-test, and qemu-user-static registered with binfmt_misc")
     directory = tmp_path_factory.mktemp("aarch64")
     qemu.copy_installation(_RELEASE, "arm64", sorted(_PACKAGES), directory / "tree")
     server = qemu.Server(directory, "aarch64", "10.79.205")
+    with server.running(directory / "tree", _RELEASE, "arm64"):
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(server: qemu.Server) -> Cluster:
     variables = {"ansible_user": "root", "ansible_ssh_private_key_file": str(server.key)}
     settings = {"name": server.name, "component_flags": machine.WITHOUT_LEADER_ELECTION}
     children = {"control_plane": {"hosts": {NODE: {"ansible_host": server.address}}}}
     inventory = {"all": {"vars": variables | {"kubeforge": settings}, "children": children}}
-    with server.running(directory / "tree", _RELEASE, "arm64"):
-        installed = Cluster(directory, server.name, inventory)
-        server.run_shell(f"date --set=@{time.time():.0f}")  # Its clock falls behind while it is busy.
-        machine.up(installed)
-        yield installed
+    installed = Cluster(server.directory, server.name, inventory)
+    server.run_shell(f"date --set=@{time.time():.0f}")  # Its clock falls behind while it is busy.
+    machine.up(installed)
+    return installed
 
 
 def test_aarch64_node_reports_arm64_and_is_healthy(cluster: Cluster) -> None:
@@ -44,6 +49,17 @@ def test_aarch64_node_reports_arm64_and_is_healthy(cluster: Cluster) -> None:
     assert node["status"]["capacity"]["cpu"] == "1"
     assert json.loads(cluster.kubectl("get", "--raw=/version"))["platform"] == "linux/arm64"
     assert json.loads(cluster.kubeforge("status", "-o", "json", seconds=SLOW).stdout)["healthy"]
+
+
+def test_kubectl_reads_the_native_encoders_protobuf(cluster: Cluster, server: qemu.Server) -> None:
+    """On this CPU, the encoder finds quotes and backslashes without SSE2."""
+    assert "encoding protobuf with" in server.run_shell("journalctl --unit=kube-apiserver --output=cat")
+    # One at each position of a vector of 16 bytes.
+    text = "".join(f'{"a" * count}"{"b" * count}\\' for count in range(33))
+    cluster.kubectl("create", "configmap", "quoted", "--from-file=text=/dev/stdin", text=text, seconds=SLOW)
+    described = cluster.try_kubectl("describe", "configmap", "quoted", "--v=8", seconds=SLOW)
+    assert "Content-Type: application/vnd.kubernetes.protobuf" in described.stderr
+    assert text in described.stdout
 
 
 def test_a_pod_with_a_seccomp_profile_and_a_volume_reaches_a_service(cluster: Cluster) -> None:
