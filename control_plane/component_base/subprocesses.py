@@ -12,6 +12,8 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
+from control_plane.lib import linux_descriptors
+
 
 class CommandError(Exception):
     """A command failed with this exit code and standard error."""
@@ -28,7 +30,7 @@ def _stdin_file(content: bytes | None) -> Iterator[int]:
     if content is None:
         yield subprocess.DEVNULL
         return
-    with open(os.memfd_create("stdin"), "w+b") as file:
+    with open(linux_descriptors.open_memory("stdin"), "w+b") as file:
         file.write(content)
         file.seek(0)
         yield file.fileno()
@@ -85,7 +87,7 @@ async def _read_pipes(*pipes: int) -> list[bytes]:
 
 async def _wait_for_exit(process: subprocess.Popen[bytes]) -> None:
     if process.poll() is None:
-        descriptor = os.pidfd_open(process.pid)
+        descriptor = linux_descriptors.open_process(process.pid)
         try:
             await _wait_readable(descriptor)
         finally:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import ssl
+import sys
+
+from control_plane.lib import linux_descriptors
 
 
 def load(context: ssl.SSLContext, pem: bytes) -> None:
@@ -12,10 +14,10 @@ def load(context: ssl.SSLContext, pem: bytes) -> None:
 
     Raises: OSError, including ssl.SSLError.
     """
-    if hasattr(os, "memfd_create"):
+    if sys.platform == "linux":
         with (
             contextlib.suppress(FileNotFoundError, PermissionError),
-            open(os.memfd_create("chain"), "wb", buffering=0) as memory,
+            open(linux_descriptors.open_memory("chain"), "wb", buffering=0) as memory,
         ):
             memory.write(pem)
             context.load_cert_chain(f"/proc/self/fd/{memory.fileno()}")

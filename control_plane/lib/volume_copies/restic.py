@@ -18,6 +18,7 @@ from typing import IO, Final
 
 import msgspec
 
+from control_plane.lib import linux_descriptors
 from control_plane.lib.volume_copies.messages import VolumeError
 
 OLDEST_VERSION: Final = (0, 14)
@@ -139,7 +140,7 @@ def _message(line: str) -> str:
 @contextlib.contextmanager
 def _memory_file(content: bytes) -> Iterator[str]:
     """Yields a path that only processes of the same user can read, and that vanishes with this process."""
-    with open(os.memfd_create("restic"), "wb", buffering=0) as file:
+    with open(linux_descriptors.open_memory("restic"), "wb", buffering=0) as file:
         file.write(content)
         yield f"/proc/{os.getpid()}/fd/{file.fileno()}"
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from control_plane.lib import linux_descriptors
 from tests.support import fork_server, forked_programs
 
 pytestmark = pytest.mark.real_start  # These tests have their own fork servers.
@@ -99,6 +100,6 @@ def test_forked_program_exits_when_the_test_process_is_killed(checkout: Path) ->
     command, root = [sys.executable, "-c", STARTER, checkout], Path(fork_server.__file__).parents[2]
     with subprocess.Popen(command, cwd=root, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
         pid, is_forked = starter.stdout.readline().split()
-        with open(os.pidfd_open(int(pid))) as exited:
+        with open(linux_descriptors.open_process(int(pid))) as exited:
             starter.kill()
             assert is_forked == b"True" and select.select([exited], [], [], 60)[0]

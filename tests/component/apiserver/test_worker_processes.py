@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from control_plane.lib import linux_descriptors
 from tests.component.apiserver.apiextensions.etcd_flags import etcd_flags
 
 
@@ -48,7 +49,7 @@ def test_worker_processes_start_and_stop_as_one_systemd_service(launch, etcd, mo
 def test_killing_one_worker_stops_all_workers(victim, launch, etcd):
     server = launch(workers="2", **etcd_flags(etcd))
     worker_pid = child_worker_pid(server)
-    with open(os.pidfd_open(worker_pid), "rb", buffering=0) as exited:
+    with open(linux_descriptors.open_process(worker_pid), "rb", buffering=0) as exited:
         os.kill(worker_pid if victim == "other" else server.process.pid, signal.SIGKILL)
         assert select.select([exited], [], [], 60)[0]
     assert server.process.wait(60) != 0

@@ -13,6 +13,7 @@ import pytest
 
 from control_plane.api.resources import NAMESPACES
 from control_plane.client import config, rest
+from control_plane.lib import linux_descriptors
 from kubeforge import errors
 from kubeforge.dev import launch
 
@@ -43,7 +44,7 @@ def test_dev_cluster_is_cleaned_up_when_parent_process_is_killed() -> None:
     pid, kubeconfig = starter.stdout.readline().split()
     with open(f"/proc/{pid}/cmdline", "rb") as file:
         assert b"control_plane.dev" in file.read()
-    descriptor = os.pidfd_open(int(pid))
+    descriptor = linux_descriptors.open_process(int(pid))
     starter.send_signal(signal.SIGKILL)
     starter.wait()
     starter.stdin.close()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import ssl
 import tempfile
+import types
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_tls_chain_loads_pair_rejects_wrong_key_and_leaves_no_file(tmp_path, mon
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "nowhere"))
     else:
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-        monkeypatch.delattr(os, "memfd_create")
+        monkeypatch.setattr(tls_chain, "sys", types.SimpleNamespace(platform="darwin"))
     (certificate, key), (_, wrong_key) = (
         serving.generate_self_signed_certificate("a"),
         serving.generate_self_signed_certificate("b"),
