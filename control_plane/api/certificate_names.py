@@ -7,13 +7,21 @@ components, written in Go, accept longer ones, and so do ours.
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
 from control_plane.api import certificate_subjects
+
+_T = TypeVar("_T", bound=x509.ExtensionType)
+#: The last byte of the OID of an extension with no SANs or no policies, in DER.
+_EMPTY_EXTENSION = re.compile(rb"(?<=\x06\x03\x55\x1d)[\x11\x20](?=(?:\x01\x01\xff)?\x04\x02\x30\x00)")
+_UNASSIGNED_OIDS = {b"\x11": b"\x7e", b"\x20": b"\x7f"}
+_STAND_INS = {x509.ObjectIdentifier(f"2.5.29.{byte[0]}") for byte in _UNASSIGNED_OIDS.values()}
 
 
 def build_subject(common_name: str, organization: str = "") -> x509.Name:
@@ -32,6 +40,30 @@ def identity_of(signed: x509.Certificate | x509.CertificateSigningRequest) -> ce
     return certificate_subjects.parse_identity(attributes)
 
 
+def extensions_of(signed: x509.Certificate | x509.CertificateSigningRequest) -> x509.Extensions:
+    """Returns the extensions without empty lists of SANs or policies, which Go accepts.
+
+    ``cryptography`` rejects them, so it then reads a copy in which they have unassigned OIDs. A critical one
+    remains, as an unknown extension.
+
+    Raises: what ``signed.extensions`` raises for other errors.
+    """
+    try:
+        return signed.extensions
+    except ValueError:
+        original = signed.public_bytes(Encoding.DER)
+    der = _EMPTY_EXTENSION.sub(lambda match: _UNASSIGNED_OIDS[match[0]], original)
+    load = x509.load_der_x509_certificate if isinstance(signed, x509.Certificate) else x509.load_der_x509_csr
+    return x509.Extensions(
+        item for item in load(der).extensions if item.critical or item.oid not in _STAND_INS
+    )
+
+
+def extension_value(signed: x509.Certificate | x509.CertificateSigningRequest, kind: type[_T]) -> _T:
+    """Returns one extension. Raises: x509.ExtensionNotFound, and what ``extensions_of`` raises."""
+    return extensions_of(signed).get_extension_for_class(kind).value
+
+
 def parse_csr(spec: Mapping[str, Any]) -> x509.CertificateSigningRequest:
     """Parses ``spec.request`` of a CertificateSigningRequest. ``identity_of`` accepts the result.
 
@@ -43,7 +75,7 @@ def parse_csr(spec: Mapping[str, Any]) -> x509.CertificateSigningRequest:
         raise ValueError("expected 1 certificate request, but found multiple")
     try:
         request = x509.load_pem_x509_csr(pem)
-        _ = request.extensions
+        extensions_of(request)
     except (x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise ValueError(str(error)) from error
     identity_of(request)

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from control_plane.api.certificate_names import extension_value
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.lib.files import atomic_write
 
@@ -55,7 +56,7 @@ def certificate_names(path: str) -> tuple[str, ...]:
     except (ValueError, IndexError) as error:
         raise UsageError(f"{path} contains no usable certificate: {error}") from error
     with contextlib.suppress(x509.ExtensionNotFound):
-        alt_names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        alt_names = extension_value(certificate, x509.SubjectAlternativeName)
         names = alt_names.get_values_for_type(x509.DNSName)
         if names:
             return tuple(name.lower() for name in names)

@@ -51,7 +51,7 @@ def parse_request(csr: v1.CertificateSigningRequest) -> x509.CertificateSigningR
 
 def requested_sans(request: x509.CertificateSigningRequest) -> x509.SubjectAlternativeName | None:
     try:
-        return request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return certificate_names.extension_value(request, x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
         return None
 
@@ -125,7 +125,7 @@ def is_node_service_request(
     node = str(spec.get("username") or "").removeprefix("system:node:")
     if spec.get("username") != f"system:node:{node}" or "system:nodes" not in (spec.get("groups") or ()):
         return False
-    if len(request.extensions) or set(spec.get("usages") or ()) not in _CLIENT_USAGES:
+    if len(certificate_names.extensions_of(request)) or set(spec.get("usages") or ()) not in _CLIENT_USAGES:
         return False
     common_name, organizations = requested_subject(request)
     if len(request.subject) != 1 + len(organizations):

@@ -40,10 +40,12 @@ def certificate_host_names(pem: bytes) -> tuple[str, ...]:
     """Returns the DNS names and common names of the first certificate, which HAProxy serves it for."""
     from cryptography import x509
 
+    from control_plane.api import certificate_names
+
     try:
         leaf = x509.load_pem_x509_certificate(pem)
         names = [str(name.value) for name in leaf.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
-        for extension in leaf.extensions:
+        for extension in certificate_names.extensions_of(leaf):
             if isinstance(extension.value, x509.SubjectAlternativeName):
                 names += extension.value.get_values_for_type(x509.DNSName)
     except (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):

@@ -124,7 +124,7 @@ def authority_key_identifier(ca: x509.Certificate) -> x509.AuthorityKeyIdentifie
 def _key_identifier(ca: x509.Certificate) -> x509.SubjectKeyIdentifier:
     """Tools derive a CA's identifier in different ways, and OpenSSL rejects a certificate with another."""
     try:
-        return ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        return certificate_names.extension_value(ca, x509.SubjectKeyIdentifier)
     except x509.ExtensionNotFound:
         return x509.SubjectKeyIdentifier.from_public_key(ca.public_key())
 
@@ -173,7 +173,7 @@ def extend_ca(
         .not_valid_before(min(now - CLOCK_SKEW, old.not_valid_before_utc))
         .not_valid_after(max(now + lifetime, old.not_valid_after_utc))
     )
-    for extension in old.extensions:
+    for extension in certificate_names.extensions_of(old):
         # That one can name the old serial number.
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
@@ -324,7 +324,7 @@ def subject_of(certificate: x509.Certificate) -> Subject:
 
     sans: list[str] = []
     usages: list[Usage] = []
-    for extension in certificate.extensions:
+    for extension in certificate_names.extensions_of(certificate):
         value = extension.value
         if isinstance(value, x509.SubjectAlternativeName):
             sans += [str(name.value) for name in value]

@@ -94,7 +94,7 @@ def _parse_certificate(der: bytes) -> x509.Certificate:
     try:
         certificate = x509.load_der_x509_certificate(der)
         # These fields are parsed lazily, so read them now to catch errors.
-        _ = certificate.extensions, certificate.subject, certificate.issuer
+        _ = certificate_names.extensions_of(certificate), certificate.subject, certificate.issuer
         _ = certificate.signature_algorithm_oid, certificate.public_key()
     except ValueError:
         raise
@@ -113,7 +113,7 @@ def _check_chain_certificate(certificate: x509.Certificate, now: float) -> None:
     key = certificate.public_key()
     if isinstance(key, rsa.RSAPublicKey) and key.key_size < MIN_RSA_BITS:
         raise ValueError(f"x509: RSA keys of less than {MIN_RSA_BITS} bits are not accepted")
-    for extension in certificate.extensions:
+    for extension in certificate_names.extensions_of(certificate):
         if extension.oid == ExtensionOID.NAME_CONSTRAINTS:
             raise ValueError("x509: name constraints are not supported")
         if extension.critical and extension.oid not in _HANDLED_EXTENSIONS:
@@ -127,7 +127,7 @@ def _check_usage(certificate: x509.Certificate) -> None:
     Raises: ValueError.
     """
     try:
-        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        usages = certificate_names.extension_value(certificate, x509.ExtendedKeyUsage)
     except x509.ExtensionNotFound:
         return
     if not any(usage in _USAGES for usage in usages):
@@ -140,7 +140,7 @@ def _check_ca_constraints(ca: x509.Certificate, intermediates: int) -> None:
     Raises: ValueError.
     """
     try:
-        constraints = ca.extensions.get_extension_for_class(x509.BasicConstraints).value
+        constraints = certificate_names.extension_value(ca, x509.BasicConstraints)
     except x509.ExtensionNotFound:
         constraints = None
     if constraints is None or not constraints.ca:
@@ -148,7 +148,7 @@ def _check_ca_constraints(ca: x509.Certificate, intermediates: int) -> None:
     if constraints.path_length is not None and intermediates > constraints.path_length:
         raise ValueError("x509: too many intermediates for path length constraint")
     try:
-        usage = ca.extensions.get_extension_for_class(x509.KeyUsage).value
+        usage = certificate_names.extension_value(ca, x509.KeyUsage)
     except x509.ExtensionNotFound:
         return
     if not usage.key_cert_sign:

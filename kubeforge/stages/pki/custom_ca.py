@@ -7,6 +7,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from control_plane.api import certificate_names
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 
@@ -58,11 +59,11 @@ def _can_sign_certificates(certificate: x509.Certificate) -> bool:
     Source: RFC 5280, sections 4.2.1.3 and 4.2.1.9.
     """
     try:
-        if not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
+        if not certificate_names.extension_value(certificate, x509.BasicConstraints).ca:
             return False
     except x509.ExtensionNotFound:
         return False
     try:
-        return certificate.extensions.get_extension_for_class(x509.KeyUsage).value.key_cert_sign
+        return certificate_names.extension_value(certificate, x509.KeyUsage).key_cert_sign
     except x509.ExtensionNotFound:
         return True

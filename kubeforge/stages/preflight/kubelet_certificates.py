@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from cryptography import x509
 
+from control_plane.api import certificate_names
 from control_plane.api.node_credentials import Revocation
 from control_plane.lib.tls import certificates
 from kubeforge.inventory import model
@@ -120,7 +121,7 @@ def _is_valid_serving_certificate(
     if certificate is None:
         return False
     try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = certificate_names.extension_value(certificate, x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
         return False
     return ipaddress.ip_address(address) in names.get_values_for_type(x509.IPAddress)

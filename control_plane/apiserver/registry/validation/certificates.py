@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from control_plane.api import errors, validation_names
+from control_plane.api import certificate_names, errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
@@ -273,7 +273,7 @@ def _parse_trust_anchor(block: re.Match[str]) -> bytes | str:
         return "has PEM block headers"
     try:
         certificate = x509.load_pem_x509_certificate(block[0].encode())
-        constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        constraints = certificate_names.extension_value(certificate, x509.BasicConstraints)
     except x509.ExtensionNotFound:
         return "does not have the CA bit set"
     except ValueError:

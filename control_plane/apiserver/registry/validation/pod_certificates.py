@@ -19,7 +19,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from control_plane.api import errors, meta, validation_names
+from control_plane.api import certificate_names, errors, meta, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import certificates, common, objectmeta
@@ -231,7 +231,7 @@ def _validate_subject_alt_names(leaf: x509.Certificate) -> list[FieldError]:
     Raises: ValueError if they cannot be parsed.
     """
     try:
-        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = certificate_names.extension_value(leaf, x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
         return []
     field_errors: FieldErrors = []

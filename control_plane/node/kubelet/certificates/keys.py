@@ -108,12 +108,11 @@ def _make_key_pair(request: dict[str, Any]) -> KeyPair:
     subject = certificate_names.build_subject(request["cn"], request["o"])
     names: list[x509.GeneralName] = [x509.DNSName(name) for name in request["names"]]
     names += [x509.IPAddress(ipaddress.ip_address(address)) for address in request["addresses"]]
-    alternatives = x509.SubjectAlternativeName(names)
     pem = serialization.Encoding.PEM
     if request["kind"] == "csr":
         builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
         if names:
-            builder = builder.add_extension(alternatives, critical=False)
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         document = builder.sign(key, hashes.SHA256()).public_bytes(pem)
     else:
         now = datetime.datetime.now(datetime.UTC)
@@ -126,7 +125,7 @@ def _make_key_pair(request: dict[str, Any]) -> KeyPair:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(hours=1))
             .not_valid_after(now + datetime.timedelta(days=365))
-            .add_extension(alternatives, critical=False)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(usage, critical=False)
             .sign(key, hashes.SHA256())
         )

@@ -60,8 +60,8 @@ def issued_status(
     """The status of a request whose certificate is valid for this many hours and ``age`` minutes old."""
     begin = NOW - timedelta(minutes=age)
     end = begin + timedelta(hours=hours)
-    sans = x509.SubjectAlternativeName(list(map(x509.DNSName, names)))
-    options = {"not_before": begin, "not_after": end, "extensions": [(sans, True)]}
+    sans = [(x509.SubjectAlternativeName(map(x509.DNSName, names)), True)] if names else []
+    options = {"not_before": begin, "not_after": end, "extensions": sans}
     signed = certs.certificate(x509.Name([]), AUTHORITY, public_key=key or ASKED.public_key(), **options)
     status = {
         "conditions": [condition("Issued")],
