@@ -12,7 +12,6 @@
  * Source: protobuf.dev/programming-guides/encoding; RFC 8259.
  */
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -23,7 +22,7 @@
 
 #define TRY(step) do { if (!(step)) return false; } while (0)
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "words are read and written as little-endian");
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "words are read and written as little-endian");
 
 /* A stored object has at most 256 levels. A level takes less than 500 bytes of stack. */
 enum { MAX_DEPTH = 300 };
@@ -84,9 +83,9 @@ static bool put_tag(struct state *s, unsigned number, unsigned wire) {
     return put_varint(s, number << 3 | wire);
 }
 
-/* Starts a field with one byte for its length. Returns where its content starts, or NULL. */
+/* Starts a field with one byte for its length. Returns where its content starts, or nullptr. */
 static uint8_t *open_field(struct state *s, unsigned number) {
-    return put_tag(s, number, DELIMITED) && put_byte(s, 0) ? s->out : NULL;
+    return put_tag(s, number, DELIMITED) && put_byte(s, 0) ? s->out : nullptr;
 }
 
 /* Fills in the length, and moves the content if that takes more than one byte. */
@@ -439,7 +438,7 @@ static const struct row *find_row(const struct state *s, const struct row *rows,
         if (has_name(s, row, name, size)) return row;
     for (const struct row *row = rows; row < hint; row++)
         if (has_name(s, row, name, size)) return row;
-    return NULL;
+    return nullptr;
 }
 
 /* The content of a message: its own fields in the order of the keys, and then the inlined structs. */
@@ -455,7 +454,7 @@ static bool put_fields(struct state *s, const struct row *rows) {
         TRY(read_plain_string(s, &name, &size) && accept(s, ':'));
         const struct row *row = find_row(s, rows, hint, name, size);
         if (row) hint = row + 1;
-        if (row == NULL) {
+        if (row == nullptr) {
             TRY(skip_value(s));
         } else if (row->form == INLINED_KEY) {
             inlined_in_use |= 1u << row->target;

@@ -29,7 +29,7 @@ from tests.support import typed_objects
 
 MUTANTS_PER_OBJECT = 40
 _FLAGS = (
-    *("-std=c11", "-O1", "-g", "-shared", "-fPIC", "-Wall", "-Wextra", "-Wconversion", "-Werror"),
+    *("-std=c23", "-O1", "-g", "-shared", "-fPIC", "-Wall", "-Wextra", "-Wconversion", "-Werror"),
     *("-fsanitize=address,undefined", "-fno-sanitize-recover=all"),
 )
 _TOKENS = (

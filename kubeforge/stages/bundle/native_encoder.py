@@ -19,7 +19,7 @@ from kubeforge.stages.bundle import cache
 SOURCE = resources.PACKAGE.parent / "control_plane/api/protobuf_native.c"
 #: Where `control_plane.api.protobuf_native` looks for the library.
 PATH_IN_WHEEL = "control_plane/api/libprotobuf_native.so"
-_COMPILER_FLAGS = ("-std=c11", "-O2", "-g0", "-fPIC", "-ffreestanding", "-nostdlib", "-fno-stack-protector")
+_COMPILER_FLAGS = ("-std=c23", "-O2", "-g0", "-fPIC", "-ffreestanding", "-nostdlib", "-fno-stack-protector")
 _LINKER_FLAGS = ("-shared", "--strip-all", "-z", "now", "-z", "noexecstack")
 
 
