@@ -13,7 +13,7 @@ Usage: ./install.sh [--prefix DIRECTORY] [--air-gap FILE] [--uninstall] [aws] [a
   --uninstall         Remove KubeForge from this computer. Clusters and their state directories stay.
   aws, azure, gcp     Add the library of that cloud. An upgrade keeps it.
 
-PYTHON selects the interpreter, which must be Python 3.11 to 3.14.
+PYTHON selects the interpreter, which must be Python 3.11 to 3.15.
 END
 }
 
@@ -37,12 +37,12 @@ in_prefix() {
 }
 
 is_supported() {
-  "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null
+  "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' 2>/dev/null
 }
 
 # The distribution's Python comes first, because root and other users can run it too.
 find_python() {
-  for candidate in ${PYTHON:-/usr/bin/python3 /usr/bin/python3.11 python3 python3.14 python3.13 python3.12 python3.11}; do
+  for candidate in ${PYTHON:-/usr/bin/python3 /usr/bin/python3.11 python3 python3.15 python3.14 python3.13 python3.12 python3.11}; do
     if is_supported "$candidate"; then echo "$candidate" && return; fi
   done
 }
@@ -52,7 +52,7 @@ install_system_packages() {
   if [ -n "$python" ]; then
     "$python" -c 'import ensurepip' 2>/dev/null || packages=$("$python" -c 'import sys; print("python3.%d-venv" % sys.version_info[1])')
   elif [ -n "${PYTHON:-}" ] || ! command -v apt-get >/dev/null; then
-    fail "Python 3.11 to 3.14 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
+    fail "Python 3.11 to 3.15 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
   elif grep -qs CODENAME=jammy /etc/os-release; then
     packages=python3.11-venv # The default of Ubuntu 22.04 is 3.10.
   else
@@ -70,7 +70,7 @@ install_system_packages() {
     -o DPkg::Lock::Timeout=300 $packages >/dev/null ||
     fail "apt could not install ${packages# }" "install them yourself, and run ./install.sh again"
   python=$(find_python)
-  [ -n "$python" ] || fail "this distribution has no Python 3.11 to 3.14" "install one, and name it with PYTHON=..."
+  [ -n "$python" ] || fail "this distribution has no Python 3.11 to 3.15" "install one, and name it with PYTHON=..."
 }
 
 # Prints a file or directory through which another user than root can change what this Python runs.
@@ -147,7 +147,7 @@ os.chmod(sys.argv[2], 0o755)
 END
   "$target/uv" pip install --quiet --no-config --no-cache --offline --no-index --no-deps --link-mode copy --compile-bytecode \
     --python "$target/bin/python" --find-links "$wheels" --require-hashes --requirement "$wheels/requirements.txt" ||
-    fail "the wheels could not be installed, and nothing was changed" "this computer needs glibc 2.28 or macOS 14, and 1 GB of free space"
+    fail "the wheels could not be installed, and nothing was changed" "this computer needs glibc 2.28 or macOS 15, and 1 GB of free space"
   rm "$target/uv"
 }
 
@@ -219,7 +219,7 @@ trap remove_wheels EXIT
 trap 'exit 130' HUP INT TERM
 if [ "$air_gap" ]; then
   python=$(find_python)
-  [ -n "$python" ] || fail "Python 3.11 to 3.14 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
+  [ -n "$python" ] || fail "Python 3.11 to 3.15 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
   echo "Verifying $air_gap."
   wheels=$("$python" -I -c 'import tempfile; print(tempfile.mkdtemp(prefix="kubeforge-"))')
   problem=$(unpack_wheels "$wheels")

@@ -49,7 +49,7 @@ def save_file(
     ] = "",
     admin_python: Annotated[
         list[str] | None,
-        typer.Option(metavar="VERSION", help="The Python of that admin host. Default: 3.11 to 3.14."),
+        typer.Option(metavar="VERSION", help="The Python of that admin host. Default: 3.11 to 3.15."),
     ] = None,
     helm: Annotated[
         Path | None,

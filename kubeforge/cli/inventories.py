@@ -87,7 +87,10 @@ def with_inventory_options(verb: Callable[..., None]) -> Callable[..., None]:
         for parameter in signature.parameters.values()
         if parameter.name != "inventory"
     ]
-    run_with_sources.__signature__ = signature.replace(parameters=[*parameters, *options])  # type: ignore[attr-defined]
+    parameters += options
+    run_with_sources.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
+    # Typer prefers these to the signature's.
+    run_with_sources.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return run_with_sources
 
 

@@ -57,7 +57,8 @@ class _LazyCommands(help.Commands):
     """Has stand-ins for the commands, and replaces the one that the command line names."""
 
     def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings | {"commands": outline.summaries()})
+        settings["commands"] = outline.summaries()
+        super().__init__(**settings)
         self._is_completing_value = False
 
     def main(self, *args: Any, **kwargs: Any) -> Any:

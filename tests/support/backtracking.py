@@ -87,6 +87,8 @@ class _Automaton:
             return [edge for branch in argument[1] for edge in self._build_sequence(branch, after)]
         if op in (ops.MAX_REPEAT, ops.MIN_REPEAT, ops.POSSESSIVE_REPEAT):
             return self._build_repeat(op, *argument, after)
+        if op is ops.FAILURE:  # Newer Pythons parse `(?!)` as this.
+            return []
         if op is ops.GROUPREF:
             return self._build_sequence(self._groups[argument], after)
         multiline = self._flags & re.MULTILINE

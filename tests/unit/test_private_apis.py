@@ -1,5 +1,6 @@
 """Each private part of a library in docs/private-apis.md still has the shape that we rely on."""
 
+import importlib.metadata
 import inspect
 import pkgutil
 import ssl
@@ -20,7 +21,6 @@ PARTS = {
     "ansible._internal._datatag._tags:TrustedAsTemplate": "",
     "ansible._internal._display_utils:DeferredWarningContext": "variables",
     "ansible._internal._yaml._errors:AnsibleYAMLParserError": "",
-    "ansible._internal._task:TaskContext": "task",
     "ansible._internal._templating._jinja_bits:AnsibleEnvironment.compile": "self",
     "ansible._internal._templating._jinja_bits:_TemplateCompileContext.current": "optional",
     "ansible._internal._templating._jinja_bits:_TEMPLATE_OVERRIDE_FIELD_NAMES": "",
@@ -42,10 +42,6 @@ PARTS = {
     "ansible.playbook.task:Task._resolve_conditional": "self conditional variables",
     "ansible.plugins.strategy:StrategyBase._process_pending_results": "self iterator",
     "ansible.plugins.strategy:WorkerProcess": "final_q task_vars host task play_context loader",
-    "ansible.executor.task_result:_RawTaskResult": "host task return_data task_fields",
-    "ansible.executor.task_executor:TaskExecutor": (
-        "host task job_vars play_context loader shared_loader_obj final_q variable_manager"
-    ),
     "ansible.plugins.connection.ssh:Connection._build_command": "self binary subsystem other_args",
     "ansible.plugins.connection.ssh:subprocess.Popen": "args",
     "ansible.plugins.action.reboot:ActionModule.get_distribution": "self task_vars",
@@ -68,6 +64,22 @@ PARTS = {
     "asyncio:_get_running_loop": "",
     "sys:_current_frames": "",
 }
+EXECUTOR_ARGUMENTS = "play_context loader shared_loader_obj final_q variable_manager"
+if importlib.metadata.version("ansible-core").startswith("2.19."):
+    PARTS |= {
+        "ansible._internal._task:TaskContext": "task",
+        "ansible.executor.task_result:_RawTaskResult": "host task return_data task_fields",
+        "ansible.executor.task_executor:TaskExecutor": f"host task job_vars {EXECUTOR_ARGUMENTS}",
+    }
+else:
+    PARTS |= {
+        "ansible._internal._task:TaskContext.create": "task task_vars host_name",
+        "ansible._internal._task:UnifiedTaskResult.as_result_dict": "self for_callback",
+        "ansible._internal._task:UnifiedTaskResult.finalize_registered_values": "self",
+        "ansible.executor.task_executor:TaskExecutor": f"host {EXECUTOR_ARGUMENTS}",
+        "ansible.executor.task_queue_manager:FinalQueue.send_task_result": "self host task utr",
+        "ansible.module_utils._internal._secrets:NewSecretTracker.unregister": "self",
+    }
 
 
 @pytest.mark.parametrize(("name", "parameters"), PARTS.items())

@@ -19,7 +19,7 @@ from functools import cache
 from typing import Any
 
 import msgspec
-from jwt import PyJWS, PyJWTError
+from jwt import Key, PyJWS, PyJWTError
 from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from prometheus_client import Gauge, Histogram
 
@@ -212,7 +212,7 @@ class Provider:
             if key is None:
                 continue
             try:
-                _JWS.decode(token, key, algorithms=[algorithm])
+                _JWS.decode(token, Key.load(key, algorithm, jws=_JWS))
             except PyJWTError:
                 continue
             return True

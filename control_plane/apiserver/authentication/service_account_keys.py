@@ -18,7 +18,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from jwt import PyJWS
+from jwt import Key, PyJWS
 from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 
 ALGORITHMS = ("RS256", "ES256", "ES384", "ES512")
@@ -42,7 +42,7 @@ class VerificationKey(msgspec.Struct, frozen=True):
 
         Raises: jwt.PyJWTError.
         """
-        JWS.decode(token, self.key, algorithms=[self.algorithm])
+        JWS.decode(token, Key.load(self.key, self.algorithm))
 
     @property
     def jwk(self) -> dict[str, Any]:
@@ -65,7 +65,7 @@ class SigningKey(msgspec.Struct, frozen=True):
     def sign(self, claims: dict[str, Any]) -> str:
         # Upstream's tokens have no "typ".
         headers = {"typ": "", "kid": self.key_id}
-        return JWS.encode(msgspec.json.encode(claims), self.key, algorithm=self.algorithm, headers=headers)
+        return JWS.encode(msgspec.json.encode(claims), Key.load(self.key, self.algorithm), headers=headers)
 
 
 class VerificationKeys:

@@ -156,7 +156,7 @@ def _yaml_events(value: Any) -> Iterator[yaml.Event]:
 def _scalar_event(value: Any) -> yaml.ScalarEvent:
     if isinstance(value, str):
         # A string that would be read as another type needs quotes.
-        is_plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING  # type: ignore[no-untyped-call]
+        is_plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING
         return yaml.ScalarEvent(None, None, (is_plain, True), value)
     if isinstance(value, float):
         return yaml.ScalarEvent(None, None, _PLAIN, _representer.represent_float(value).value)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives import serialization
@@ -42,12 +41,12 @@ class Signer:
         """
         key = serialization.load_pem_private_key(pem, None)
         if isinstance(key, rsa.RSAPrivateKey):
-            self._algorithm = "RS256"
+            algorithm = "RS256"
         elif isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name in _CURVES:
-            self._algorithm = _CURVES[key.curve.name]
+            algorithm = _CURVES[key.curve.name]
         else:
             raise ValueError("neither an RSA nor an ECDSA key")
-        self._signing_key: Any = key
+        self._signing_key = jwt.Key.load(key, algorithm)
         public_der = key.public_key().public_bytes(
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         )
@@ -63,9 +62,7 @@ class Signer:
             f"{prefix}service-account.uid": uid_of(account),
             "sub": f"system:serviceaccount:{namespace_of(account)}:{name_of(account)}",
         }
-        return jwt.encode(
-            claims, self._signing_key, self._algorithm, headers={"typ": "", "kid": self._key_id}
-        )
+        return jwt.encode(claims, self._signing_key, headers={"typ": "", "kid": self._key_id})
 
 
 def belongs_to_account(secret: v1.Secret, account: v1.ServiceAccount | None) -> bool:

@@ -105,8 +105,9 @@ class RecordingClient(rest.Client):
         activity, request = self._activity_log, (self._component_name, method, path)
         should_record = bool(self._component_name) and method != "GET"
         activity.started_request_count += 1
+        options["timeout"] = REQUEST_SECONDS
         try:
-            body = await super().raw(method, path, **options | {"timeout": REQUEST_SECONDS})
+            body = await super().raw(method, path, **options)
         except errors.StatusError as error:
             if error.code == 404 and tuple(path.split("/")[-2:]) in activity.omitted_objects:
                 # Otherwise the garbage collector would delete the dependents of an owner that exists.

@@ -105,7 +105,8 @@ def _compile_dropped_rule(
     parts = (rule, *(rule.get("backendRefs") or ()))
     types = {entry.get("type") for filter_holder in parts for entry in filter_holder.get("filters") or ()}
     is_protected = not types <= filters.SUPPORTED
-    for position, match in enumerate(rule.get("matches") or [{}]):
+    matches: list[Object] = rule.get("matches") or [{}]
+    for position, match in enumerate(matches):
         try:
             parsed_match = _parse_http_match(match) if kind == "HTTPRoute" else _parse_grpc_match(match)
         except Problem:

@@ -13,19 +13,22 @@ import zipfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from packaging.markers import Marker
+
 from kubeforge import __version__, errors, resources
 from kubeforge.config import software
 from kubeforge.stages.bundle import air_gap_file, cache, python_dependencies
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-"""The versions that run KubeForge, on the admin host and on machines."""
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+"""The versions that run KubeForge on the admin host."""
 PLATFORMS = {
     "linux/amd64": python_dependencies.linux_platforms("x86_64"),
     "linux/arm64": python_dependencies.linux_platforms("aarch64"),
-    "darwin/arm64": ["macosx_14_0_arm64"],
+    "darwin/arm64": ["macosx_15_0_arm64"],
 }
 """pip's platform tags for each kind of admin host."""
 _CLOUD_LIBRARY = re.compile(r"^pulumi-(?:aws|azure|gcp).*\n(?: .*\n)*", re.MULTILINE)
+_ENTRY_WITH_MARKER = re.compile(r"^(?P<pin>\S+) ; (?P<marker>.*)(?P<hashes> \\\n(?: .*\n)+)", re.MULTILINE)
 _INSTALLATION_RECORDS = (
     "INSTALLER",
     "REQUESTED",
@@ -56,11 +59,11 @@ def collect(
     scratch.mkdir(parents=True)
     requirements = scratch / "requirements.txt"
     locked = _CLOUD_LIBRARY.sub("", resources.path("requirements/operator.txt").read_text())
-    requirements.write_text(locked)
 
     def download(python: str, directory: Path) -> None:
         description = f"the admin host's packages for Python {python} on {admin_host}"
         progress(f"fetching {description}")
+        requirements.write_text(requirements_for_python(locked, python))
         python_dependencies.download_for_platforms(
             requirements, directory, python, PLATFORMS[admin_host], description
         )
@@ -78,6 +81,19 @@ def collect(
         f"{air_gap_file.INSTALLER}{path.name}": path for path in (requirements, own_wheel, *sorted(wheels))
     }
     return {"install.sh": _executable_copy(resources.path("install.sh"), scratch), **files}
+
+
+def requirements_for_python(locked: str, python: str) -> str:
+    """Return the entries of a lock file that apply to a Python version, without their markers.
+
+    pip would evaluate the markers for this computer's Python, whatever version it downloads for.
+    """
+    environment = {"python_version": python, "python_full_version": f"{python}.0"}
+
+    def select(entry: re.Match[str]) -> str:
+        return entry["pin"] + entry["hashes"] if Marker(entry["marker"]).evaluate(environment) else ""
+
+    return _ENTRY_WITH_MARKER.sub(select, locked)
 
 
 def _executable_copy(source: Path, directory: Path) -> Path:

@@ -11,6 +11,7 @@ import gc
 import os
 import runpy
 import sys
+import warnings
 
 if __name__ == "__main__":
     gc.disable()
@@ -20,5 +21,7 @@ if __name__ == "__main__":
     # Workers call setsid to detach from the terminal, but this process has none. In its own session, a newly
     # forked worker would miss our signal and keep changing its machine.
     os.setsid = lambda: None
+    # Ansible imports DSA for its SSH agent. The warning would start every log and some error messages.
+    warnings.filterwarnings("ignore", "DSA is deprecated", module="ansible")
     del sys.argv[0]
     runpy.run_path(sys.argv[0], run_name="__main__")

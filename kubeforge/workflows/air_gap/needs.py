@@ -16,11 +16,11 @@ from kubeforge.stages.bundle import (
     air_gap,
     air_gap_file,
     cache,
-    installer,
     python_dependencies,
     scheduler_plugins,
 )
 from kubeforge.stages.bundle import stage as bundle
+from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.software import client_tools
 from kubeforge.stages.software import stage as releases
 from kubeforge.workflows import required_images
@@ -73,7 +73,8 @@ def _fetch_base_tree(
 def machine_pythons(inventory: model.Inventory) -> tuple[str, ...]:
     """Return the Python versions that the machines may have."""
     is_bundled = inventory.settings.software.system_packages == "bundled"
-    return (base_tree.PYTHON_VERSION,) if is_bundled else installer.PYTHONS
+    versions = {base_tree.PYTHON_VERSION} if is_bundled else set(supported_systems.PYTHON_VERSIONS.values())
+    return tuple(sorted(versions))
 
 
 def uses_helm(inventory: model.Inventory) -> bool:

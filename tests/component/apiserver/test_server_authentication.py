@@ -79,7 +79,7 @@ class OidcProvider:
         now = int(time.time())
         defaults = {"iss": self.issuer, "aud": "kube", "sub": "jane", "iat": now, "exp": now + 600}
         payload = {key: value for key, value in {**defaults, **claims}.items() if value is not None}
-        return jwt.encode(payload, self._private[key_id], algorithm, headers={"kid": key_id})
+        return jwt.encode(payload, jwt.Key.load(self._private[key_id], algorithm), headers={"kid": key_id})
 
     def close(self) -> None:
         self.process.kill()
@@ -429,7 +429,7 @@ def test_legacy_service_account_token_use_is_tracked(
         f"{prefix}service-account.uid": account["metadata"]["uid"],
         "sub": f"system:serviceaccount:{namespace}:default",
     }
-    token = jwt.encode(claims, (launcher.folder / "sa.key").read_bytes(), "ES256")
+    token = jwt.encode(claims, jwt.Key.load((launcher.folder / "sa.key").read_bytes(), "ES256"))
     secret = {
         "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "old", "annotations": {"kubernetes.io/service-account.name": "default"}},

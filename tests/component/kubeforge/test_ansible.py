@@ -171,24 +171,50 @@ def test_ansible_and_its_children_die_with_a_killed_run(tmp_path: Path, state: s
         assert select.select([step], [], [], 30)[0], "the step still holds the pipe open"
 
 
+def run_behind_sudo_password(directory, state, task, password, *arguments):
+    sudo = directory / "sudo"
+    sudo.write_text(
+        '#!/bin/sh\nwhile [ "$1" != -p ]; do shift; done\nprintf %s "$2" >&2\nread -r password\n'
+        f'[ "$password" = {password} ] || exit 1\nshift 4\nexec timeout 30 "$@"\n'
+    )
+    sudo.chmod(0o755)
+    task = task | {"become": True, "become_user": "other", "become_exe": str(sudo)}
+    task["vars"] = task.get("vars", {}) | {"ansible_become_password": password}
+    (directory / "collections").symlink_to(resources.path("playbooks/collections"))
+    received: list[events.Event] = []
+    playbook = write_playbook(directory, task)
+    result = ansible.run(playbook, state, 1, received.append, arguments=("--limit", "m1", *arguments))
+    assert not result.failures
+    assert "Warning" not in result.log.read_text()
+    return received
+
+
 def test_local_connection_passes_input_to_programs_behind_a_sudo_password(
     tmp_path: Path, state: states.ClusterState
 ) -> None:
     # Without pipelining, Ansible gives sudo a terminal and drops the input, so the program waits forever.
-    sudo = tmp_path / "sudo"
-    sudo.write_text(
-        '#!/bin/sh\nwhile [ "$1" != -p ]; do shift; done\nprintf %s "$2" >&2\nread -r password\n'
-        '[ "$password" = s3cret ] || exit 1\nshift 4\nexec timeout 30 "$@"\n'
-    )
-    sudo.chmod(0o755)
     task = {"name": "Create", "kubeforge.machine.files": {"directories": [{"path": f"{tmp_path}/made"}]}}
-    task |= {"become": True, "become_user": "other", "become_exe": str(sudo)}
-    task["vars"] = {"ansible_become_password": "s3cret"}
-    resource_link = tmp_path / "collections"
-    resource_link.symlink_to(resources.path("playbooks/collections"))
-    playbook = write_playbook(tmp_path, task)
-    result = ansible.run(playbook, state, 1, lambda event: None, arguments=("--limit", "m1"))
-    assert not result.failures and (tmp_path / "made").is_dir()
+    run_behind_sudo_password(tmp_path, state, task, "s3cret")
+    assert (tmp_path / "made").is_dir()
+
+
+def test_a_sudo_password_that_is_an_ordinary_word_does_not_change_a_rollout(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    """ansible-core 2.22 replaces a password wherever it occurs in a result, even in a path."""
+    task = {"name": "Wait", "kubeforge.machine.ready": {"names": ["kubelet"], "held": True}}
+    task["vars"] = {"kubeforge_rollout": {"step": "hold", "held": str(tmp_path)}}
+    received = run_behind_sudo_password(tmp_path, state, task, "kubelet")
+    [call] = [json.loads(event.rendered_call) for event in received if event.rendered_call]
+    assert call["params"]["names"] == ["kubelet"]
+
+
+def test_a_sudo_password_that_is_an_ordinary_word_does_not_change_a_plan(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    task = {"name": "Create", "kubeforge.machine.files": {"directories": [{"path": f"{tmp_path}/kubeforge"}]}}
+    received = run_behind_sudo_password(tmp_path, state, task, "kubeforge", "--check", "--diff")
+    assert f"{tmp_path}/kubeforge" in repr(model.items_from_events(received)["m1"])
 
 
 def test_deferred_wait_for_services_is_recorded_for_the_drift_check(

@@ -8,6 +8,7 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
+from kubeforge.stages.bundle import installer
 from kubeforge.stages.preflight import supported_systems
 from scripts import lock
 
@@ -20,12 +21,12 @@ def pins(path):
 
 @pytest.mark.parametrize(("name", "requirements"), lock.requirements_by_lock_file(PROJECT).items())
 def test_lock_files_satisfy_pyproject_requirements(name: str, requirements: list[str]) -> None:
-    locked = dict(pins(lock.DIRECTORY / f"{name}.txt"))
+    locked = pins(lock.DIRECTORY / f"{name}.txt")
     parsed = [Requirement(line) for line in requirements]
     unsatisfied = [
         requirement
         for requirement in parsed
-        if not requirement.specifier.contains(locked.get(requirement.name, "0"))
+        if not any(name == requirement.name and version in requirement.specifier for name, version in locked)
     ]
     assert not unsatisfied, "regenerate it with: make lock"
 
@@ -52,12 +53,23 @@ def test_development_lock_file_pins_same_versions_as_release_lock_file(name):
 def test_pinned_numpy_runs_on_cpus_below_x86_64_v2():
     """From 2.4 on, its wheels die with "Illegal instruction" under `qemu-x86_64 -cpu kvm64`."""
     for name in lock.requirements_by_lock_file(PROJECT):
-        assert Requirement("numpy<2.4").specifier.contains(
-            dict(pins(lock.DIRECTORY / f"{name}.txt"))["numpy"]
-        )
+        for python in supported_systems.PYTHON_VERSIONS.values():
+            locked = installer.requirements_for_python((lock.DIRECTORY / f"{name}.txt").read_text(), python)
+            [version] = re.findall(r"^numpy==(\S+)", locked, re.MULTILINE)
+            assert version in Requirement("numpy<2.4").specifier
+
+
+@pytest.mark.parametrize("python", installer.PYTHONS)
+def test_an_air_gap_file_gets_one_version_of_each_package_for_any_admin_python(python):
+    locked = installer.requirements_for_python((lock.DIRECTORY / "operator.txt").read_text(), python)
+    packages = re.findall(r"^([\w.-]+)==(\S+) \\\n +--hash", locked, re.MULTILINE)
+    assert " ; " not in locked
+    assert len(packages) == len(dict(packages)) == locked.count("==")
+    assert dict(packages)["ansible-core"].startswith("2.19." if python in ("3.11", "3.12") else "2.22.")
 
 
 def test_pip_sees_which_pythons_are_supported():
     supported = Requirement(f"python{PROJECT['requires-python']}").specifier
     assert all(map(supported.contains, supported_systems.PYTHON_VERSIONS.values()))
-    assert not supported.contains("3.15.0")
+    assert [f"3.{minor}" for minor in range(30) if f"3.{minor}" in supported] == list(installer.PYTHONS)
+    assert (lock.ROOT / ".python-version").read_text().strip() == installer.PYTHONS[-1]

@@ -9,6 +9,7 @@ import os
 import random
 import sys
 import zipfile
+from pathlib import Path
 
 import pytest
 import yaml
@@ -75,7 +76,7 @@ SPOILERS = {
 
 @pytest.mark.parametrize("damage", SPOILERS)
 def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_path, damage):
-    python = ".".join(map(str, sys.version_info[:2]))
+    python = Path("/usr/bin/python3").resolve().name.removeprefix("python")
     (tmp_path / f"tree/lib/python{python}/site-packages").mkdir(parents=True)
     pack_archive(tmp_path / "tree", archive)
     root = tmp_path / "opt"

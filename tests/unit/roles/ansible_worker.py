@@ -35,6 +35,17 @@ def tasks_of(blocks):
             yield item
 
 
+def task_context(task, variables):
+    if hasattr(TaskContext, "create"):  # ansible-core 2.19 lacks it.
+        return TaskContext.create(task, variables.copy(), variables["inventory_hostname"])
+    return TaskContext(task)
+
+
+def registered_name(task):
+    """ansible-core 2.19 has a name here, and 2.22 a mapping from names to expressions."""
+    return "".join(task.register or "")
+
+
 class Renderer:
     def __init__(self, playbooks):
         self._loader = DataLoader()
@@ -69,15 +80,15 @@ class Renderer:
                         return calls
                     result = reply_to(call, request)
                 registered |= result.get("ansible_facts", {})
-                if task.register:
-                    registered[task.register] = result
+                if name := registered_name(task):
+                    registered[name] = result
         return calls
 
     def _call(self, original, variables):
         task = original.copy(exclude_parent=True, exclude_tasks=True)
         task._parent = original._parent
         engine, module = TemplateEngine(self._loader, variables), task.action.rpartition(".")[2]
-        with TaskContext(task):
+        with task_context(task, variables):
             task.post_validate(engine)
             templar = Templar._from_template_engine(engine)
             action = plugins.action_loader.get(task.action, task, None, PlayContext(), self._loader, templar)
@@ -93,7 +104,7 @@ class Renderer:
             "module": module,
             "tags": list(task.tags),
             "throttle": task.throttle,
-            "register": task.register or "",
+            "register": registered_name(task),
             "arguments": arguments,
         }
 

@@ -58,7 +58,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         self._send("start", host=host.get_name(), task=task.get_name().strip())
 
     def v2_runner_on_ok(self, result: Any) -> None:
-        self._send_result(result, "changed" if result.result.get("changed") else "ok")
+        self._send_result(result, "changed" if result.is_changed() else "ok")
 
     def v2_runner_on_failed(self, result: Any, ignore_errors: bool = False) -> None:
         self._send_result(result, "ignored" if ignore_errors else "failed")
@@ -70,7 +70,8 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         self._send_result(result, "skipped")
 
     def v2_runner_retry(self, result: Any) -> None:
-        retries_left = result.result.get("retries", 0) - result.result.get("attempts", 0)
+        values = _unmasked_values(result)
+        retries_left = values.get("retries", 0) - values.get("attempts", 0)
         self._send(
             "retry", host=result.host.get_name(), task=result.task.get_name().strip(), left=retries_left
         )
@@ -83,7 +84,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         self._send("stats", hosts=hosts)
 
     def _send_result(self, result: Any, status: str) -> None:
-        host, task, values = result.host.get_name(), result.task, result.result
+        host, task, values = result.host.get_name(), result.task, _unmasked_values(result)
         start_time = self._start_times.pop((host, task._uuid), None)
         fields: dict[str, Any] = {
             "host": host,
@@ -99,7 +100,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         if task.no_log or "censored" in values:
             fields["hidden"] = True
         else:
-            fields["output"] = _failure_output(values, status)
+            fields["output"] = _failure_output(result.result, status)
             fields["rendered_call"] = values.get("rendered_call", "")
             if status == "changed" or self._extract_diffs(values):
                 fields["diff"] = self._extract_diffs(values)
@@ -118,6 +119,19 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
                     diff_entry.setdefault("path", result.get("path") or result.get("dest") or "")
                     diffs.append(diff_entry)
         return diffs
+
+
+def _unmasked_values(result: Any) -> Any:
+    """Return a task's result as the task made it.
+
+    ansible-core 2.22 replaces a login's password wherever it occurs, even in a key or a path. A rollout would
+    then write the placeholder into the machines' files.
+    """
+    original = getattr(result, "_CallbackTaskResult__utr", None)
+    if original is None:
+        return result.result
+    is_hidden = result.task.no_log or original.no_log
+    return original.as_result_dict(for_callback=True, censor_callback_result=is_hidden)
 
 
 def _truncate(value: Any) -> Any:

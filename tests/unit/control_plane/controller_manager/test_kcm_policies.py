@@ -145,7 +145,7 @@ def test_token_secrets_are_filled_once_and_belong_to_one_account(key: Any, algor
         "metadata": {"name": "s", "namespace": "ns", "annotations": {token_secrets.NAME_ANNOTATION: "sa"}}
     }
     filled = token_secrets.populate_token_secret(secret, account, b"CA", signer)
-    claims = jwt.decode(base64.b64decode(filled["data"]["token"]), key.public_key(), algorithms=[algorithm])
+    claims = jwt.decode(base64.b64decode(filled["data"]["token"]), jwt.Key.load(key.public_key(), algorithm))
     assert claims["sub"] == "system:serviceaccount:ns:sa"
     assert token_secrets.populate_token_secret(filled, account, b"CA", signer) is filled
     assert token_secrets.belongs_to_account(filled, account)

@@ -33,7 +33,7 @@ def token(algorithm: str = "RS256", kid: str | None = "k", key: Any = None, **cl
     payload = {"iss": ISSUER, "aud": "kube", "sub": "jane", "exp": NOW + 60, **claims}
     payload = {name: value for name, value in payload.items() if value is not None}
     headers = {"kid": kid} if kid is not None else {}
-    return jwt.encode(payload, key or private_key(algorithm), algorithm, headers=headers)
+    return jwt.encode(payload, jwt.Key.load(key or private_key(algorithm), algorithm), headers=headers)
 
 
 class Fetcher:

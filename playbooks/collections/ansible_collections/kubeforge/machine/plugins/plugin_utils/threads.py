@@ -15,14 +15,16 @@ from typing import Any
 
 from ansible._internal import _task
 from ansible.errors import AnsibleError
+from ansible.executor import task_result
 from ansible.executor.task_executor import TaskExecutor
-from ansible.executor.task_result import _RawTaskResult
 from ansible.plugins import strategy
 
 ACTIONS = ("kubeforge.machine.", "ansible.builtin.assert")
 """Name prefixes of the actions that block only at those points."""
 _BLOCKING_ACTIONS = ("kubeforge.machine.reboot",)
 _SHORTEST_SLEEP_SECONDS = 0.005
+_EXECUTOR_ARGUMENTS = ("play_context", "loader", "shared_loader_obj", "final_q", "variable_manager")
+_IS_ANSIBLE_2_19 = hasattr(task_result, "_RawTaskResult")
 
 _turn_lock = threading.Lock()
 _thread_state = threading.local()
@@ -74,7 +76,9 @@ class Worker(threading.Thread):
     def run(self) -> None:
         _acquire_turn()
         try:
-            with _task.TaskContext(self._task):
+            if _IS_ANSIBLE_2_19:
+                self._execute_in_2_19()
+            else:
                 self._execute()
         except BaseException:
             self.exitcode = 1  # otherwise the strategy would wait forever
@@ -83,16 +87,27 @@ class Worker(threading.Thread):
             _release_turn()
 
     def _execute(self) -> None:
-        worker_args, task = self._worker_args, self._task
-        names = ("play_context", "loader", "shared_loader_obj", "final_q", "variable_manager")
-        result = TaskExecutor(
-            worker_args["host"], task, self._variables, *(worker_args[name] for name in names)
-        ).run()
-        worker_args["final_q"].send_task_result(
-            _RawTaskResult(
-                host=worker_args["host"], task=task, return_data=result, task_fields=task.dump_attrs()
+        worker_args, task, host = self._worker_args, self._task, self._worker_args["host"]
+        context = _task.TaskContext.create(task=task, task_vars=self._variables, host_name=host.name)
+        # It collects a fork's secrets for the parent. A thread shares them, and would leave it behind.
+        context._new_secrets.unregister()
+        with context:
+            task.squash()
+            result = TaskExecutor(host, *(worker_args[name] for name in _EXECUTOR_ARGUMENTS)).run()
+            result.finalize_registered_values()
+            task.ignore_errors, task.ignore_unreachable = result.ignore_errors, result.ignore_unreachable
+            worker_args["final_q"].send_task_result(host, task, result)
+
+    def _execute_in_2_19(self) -> None:
+        worker_args, task, host = self._worker_args, self._task, self._worker_args["host"]
+        with _task.TaskContext(task):
+            arguments = (worker_args[name] for name in _EXECUTOR_ARGUMENTS)
+            result = TaskExecutor(host, task, self._variables, *arguments).run()
+            worker_args["final_q"].send_task_result(
+                task_result._RawTaskResult(
+                    host=host, task=task, return_data=result, task_fields=task.dump_attrs()
+                )
             )
-        )
 
     def close(self) -> None:
         """Do nothing, because a thread has no resources to release."""
