@@ -1,13 +1,13 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import io.fabric8.kubernetes.client.Config;
 import io.fabric8.kubernetes.client.KubernetesClientBuilder;
 import java.io.File;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 class ClusterTest {
   static JsonNode cluster;
@@ -22,12 +22,12 @@ class ClusterTest {
 
   @AfterAll
   static void stop() throws Exception {
-    new ProcessBuilder("kubeforge", "dev", "--stop", "--port", cluster.get("port").asText()).start().waitFor();
+    new ProcessBuilder("kubeforge", "dev", "--stop", "--port", cluster.get("port").asString()).start().waitFor();
   }
 
   @Test
   void clusterHasANode() {
-    var config = Config.fromKubeconfig(new File(cluster.get("kubeconfig").asText()));
+    var config = Config.fromKubeconfig(new File(cluster.get("kubeconfig").asString()));
     try (var client = new KubernetesClientBuilder().withConfig(config).build()) {
       assertEquals(1, client.nodes().list().getItems().size());
     }
