@@ -1,6 +1,6 @@
 // The checks that test_clients.py describes, with @kubernetes/client-node.
 import { once } from "node:events";
-import { copyFileSync, createWriteStream, mkdirSync } from "node:fs";
+import { copyFileSync, mkdirSync } from "node:fs";
 import { createServer } from "node:net";
 import { PassThrough } from "node:stream";
 import { text } from "node:stream/consumers";
@@ -53,9 +53,7 @@ const checks = {
       copyFileSync("upload", `files-${number}/${number}`);
       await copier.cpToPod("default", "target", "main", `files-${number}`, `/tmp/${name}`);
     }
-    // This version's cpFromPod asks for a compressed archive, and does not decompress it.
-    const file = createWriteStream("download");
-    await new k8s.Exec(config).exec("default", "target", "main", ["cat", "/download"], file, null, null, false);
+    await copier.cpFromPod("default", "target", "main", "download", ".", "/");
   },
 
   async "port-forward"() {
