@@ -77,9 +77,9 @@ func step(s state, op operation) (bool, state) {
 }
 
 var model = porcupine.Model{
-	Init: func() interface{} { return state{} },
-	Step: func(s, op, _ interface{}) (bool, interface{}) { return step(s.(state), op.(operation)) },
-	DescribeOperation: func(input, _ interface{}) string {
+	Init: func() any { return state{} },
+	Step: func(s, op, _ any) (bool, any) { return step(s.(state), op.(operation)) },
+	DescribeOperation: func(input, _ any) string {
 		op := input.(operation)
 		return fmt.Sprintf("%s %q if %d on %s: %s %d", op.Verb, op.Value, op.Expected, op.Server, op.Outcome, op.Version)
 	},
