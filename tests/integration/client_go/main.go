@@ -114,16 +114,14 @@ func (s session) json() *rest.Config {
 func (s session) pod(name string) *corev1.Pod {
 	grace, token, user := int64(0), false, int64(0)
 	return &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{
-			Name: name, Namespace: s.namespace,
-			Labels:      map[string]string{"app": name, "empty": ""},
-			Annotations: map[string]string{"text": "línea\n\"ünïcode\" 漢字 \U0001f680"},
-		},
+		Name: name, Namespace: s.namespace,
+		Labels:      map[string]string{"app": name, "empty": ""},
+		Annotations: map[string]string{"text": "línea\n\"ünïcode\" 漢字 \U0001f680"},
 		Spec: corev1.PodSpec{
 			TerminationGracePeriodSeconds: &grace,
 			AutomountServiceAccountToken:  &token,
 			NodeSelector:                  map[string]string{"none": "there"},
-			Volumes:                       []corev1.Volume{{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}},
+			Volumes:                       []corev1.Volume{{Name: "scratch", EmptyDir: &corev1.EmptyDirVolumeSource{}}},
 			Containers: []corev1.Container{{
 				Name: "app", Image: "example.com/app:1", Args: []string{"", "-v"},
 				SecurityContext: &corev1.SecurityContext{RunAsUser: &user},
@@ -131,7 +129,7 @@ func (s session) pod(name string) *corev1.Pod {
 					Requests: corev1.ResourceList{"cpu": resource.MustParse("0.25"), "memory": resource.MustParse("64Mi")},
 				},
 				ReadinessProbe: &corev1.Probe{
-					ProbeHandler: corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: "/", Port: intstr.FromString("web")}},
+					HTTPGet: &corev1.HTTPGetAction{Path: "/", Port: intstr.FromString("web")},
 				},
 				Ports: []corev1.ContainerPort{{Name: "web", ContainerPort: 8080}},
 			}},
@@ -186,7 +184,7 @@ func typed(s session) error {
 }
 
 func (s session) binaryData(binary, text *kubernetes.Clientset) error {
-	secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "bytes"}, Data: map[string][]byte{"k": {0, 255, 10}, "none": {}}}
+	secret := &corev1.Secret{Name: "bytes", Data: map[string][]byte{"k": {0, 255, 10}, "none": {}}}
 	if _, err := binary.CoreV1().Secrets(s.namespace).Create(s, secret, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -208,7 +206,7 @@ func (s session) workload(binary, text *kubernetes.Clientset) error {
 	replicas, share := int32(0), intstr.FromString("30%")
 	labels := map[string]string{"app": "w"}
 	deployment := &appsv1.Deployment{
-		ObjectMeta: metav1.ObjectMeta{Name: "workload"},
+		Name: "workload",
 		Spec: appsv1.DeploymentSpec{
 			Replicas: &replicas, Selector: &metav1.LabelSelector{MatchLabels: labels},
 			Template: corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Labels: labels}, Spec: s.pod("").Spec},
@@ -238,7 +236,7 @@ func (s session) workload(binary, text *kubernetes.Clientset) error {
 	if _, err := binary.AppsV1().Deployments(s.namespace).UpdateScale(s, "workload", scale, metav1.UpdateOptions{}); err != nil {
 		return err
 	}
-	role := &rbacv1.Role{ObjectMeta: metav1.ObjectMeta{Name: "r"}, Rules: []rbacv1.PolicyRule{{Verbs: []string{"get"}, APIGroups: []string{""}, Resources: []string{"pods"}}}}
+	role := &rbacv1.Role{Name: "r", Rules: []rbacv1.PolicyRule{{Verbs: []string{"get"}, APIGroups: []string{""}, Resources: []string{"pods"}}}}
 	if _, err := binary.RbacV1().Roles(s.namespace).Create(s, role, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -312,7 +310,7 @@ func statuses(s session) error {
 func pages(s session) error {
 	client := s.client()
 	for number := range 25 {
-		item := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("page-%02d", number), Labels: map[string]string{"page": fmt.Sprint(number % 2)}}}
+		item := &corev1.ConfigMap{Name: fmt.Sprintf("page-%02d", number), Labels: map[string]string{"page": fmt.Sprint(number % 2)}}
 		if _, err := client.CoreV1().ConfigMaps(s.namespace).Create(s, item, metav1.CreateOptions{}); err != nil {
 			return err
 		}
@@ -356,7 +354,7 @@ func watches(s session) error {
 		return err
 	}
 	defer watcher.Stop()
-	item := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "watched", Labels: map[string]string{"seen": "no"}}}
+	item := &corev1.ConfigMap{Name: "watched", Labels: map[string]string{"seen": "no"}}
 	if _, err := maps.Create(s, item, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -394,7 +392,7 @@ func watches(s session) error {
 // What the scheduler, kubelets and controllers send besides plain objects.
 func subresources(s session) error {
 	client := s.client()
-	node := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: s.namespace}}
+	node := &corev1.Node{Name: s.namespace}
 	if _, err := client.CoreV1().Nodes().Create(s, node, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -407,7 +405,7 @@ func subresources(s session) error {
 	if _, err := pods.Create(s, s.pod("bound"), metav1.CreateOptions{}); err != nil {
 		return err
 	}
-	binding := &corev1.Binding{ObjectMeta: metav1.ObjectMeta{Name: "bound"}, Target: corev1.ObjectReference{Kind: "Node", Name: node.Name}}
+	binding := &corev1.Binding{Name: "bound", Target: corev1.ObjectReference{Kind: "Node", Name: node.Name}}
 	if err := pods.Bind(s, binding, metav1.CreateOptions{}); err != nil {
 		return fmt.Errorf("bind: %w", err)
 	}
@@ -418,7 +416,7 @@ func subresources(s session) error {
 	if err != nil || len(bound.Items) != 1 {
 		return fmt.Errorf("bound pods: %+v %w", bound, err)
 	}
-	if err := pods.EvictV1(s, &policyv1.Eviction{ObjectMeta: metav1.ObjectMeta{Name: "bound"}}); err != nil {
+	if err := pods.EvictV1(s, &policyv1.Eviction{Name: "bound"}); err != nil {
 		return fmt.Errorf("evict: %w", err)
 	}
 	token, err := client.CoreV1().ServiceAccounts(s.namespace).CreateToken(s, "default", &authenticationv1.TokenRequest{
@@ -443,7 +441,7 @@ func subresources(s session) error {
 		return fmt.Errorf("rules: %+v %w", rules, err)
 	}
 	event, err := client.EventsV1().Events(s.namespace).Create(s, &eventsv1.Event{
-		ObjectMeta: metav1.ObjectMeta{Name: "happened"}, EventTime: metav1.NowMicro(), ReportingController: "example.com/test", ReportingInstance: "one",
+		Name: "happened", EventTime: metav1.NowMicro(), ReportingController: "example.com/test", ReportingInstance: "one",
 		Action: "Testing", Reason: "Tested", Type: "Normal", Regarding: corev1.ObjectReference{Kind: "Pod", Namespace: s.namespace, Name: "bound"},
 	}, metav1.CreateOptions{})
 	if err != nil || event.Regarding.Name != "bound" || event.EventTime.IsZero() {
@@ -453,13 +451,13 @@ func subresources(s session) error {
 	if err != nil || len(old.Items) == 0 || old.Items[0].Reason != "Tested" {
 		return fmt.Errorf("events of the core group: %+v %w", old, err)
 	}
-	service := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: "s"}, Spec: corev1.ServiceSpec{Type: corev1.ServiceTypeNodePort, Ports: []corev1.ServicePort{{Port: 80}}}}
+	service := &corev1.Service{Name: "s", Spec: corev1.ServiceSpec{Type: corev1.ServiceTypeNodePort, Ports: []corev1.ServicePort{{Port: 80}}}}
 	made, err := client.CoreV1().Services(s.namespace).Create(s, service, metav1.CreateOptions{})
 	if err != nil || made.Spec.ClusterIP == "" || made.Spec.Ports[0].NodePort == 0 || made.Spec.Ports[0].TargetPort.IntValue() != 80 {
 		return fmt.Errorf("service: %+v %w", made, err)
 	}
 	scaler, err := client.AutoscalingV1().HorizontalPodAutoscalers(s.namespace).Create(s, &autoscalingv1.HorizontalPodAutoscaler{
-		ObjectMeta: metav1.ObjectMeta{Name: "h"}, Spec: autoscalingv1.HorizontalPodAutoscalerSpec{MaxReplicas: 2, ScaleTargetRef: autoscalingv1.CrossVersionObjectReference{APIVersion: "apps/v1", Kind: "Deployment", Name: "d"}},
+		Name: "h", Spec: autoscalingv1.HorizontalPodAutoscalerSpec{MaxReplicas: 2, ScaleTargetRef: autoscalingv1.CrossVersionObjectReference{APIVersion: "apps/v1", Kind: "Deployment", Name: "d"}},
 	}, metav1.CreateOptions{})
 	if err != nil || scaler.Spec.MaxReplicas != 2 || *scaler.Spec.MinReplicas != 1 {
 		return fmt.Errorf("autoscaler: %+v %w", scaler, err)
@@ -519,7 +517,7 @@ func informersFollow(s session) error {
 		}
 	}
 	maps := client.CoreV1().ConfigMaps(s.namespace)
-	if _, err := maps.Create(s, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "informed"}}, metav1.CreateOptions{}); err != nil {
+	if _, err := maps.Create(s, &corev1.ConfigMap{Name: "informed"}, metav1.CreateOptions{}); err != nil {
 		return err
 	}
 	for n := range 3 {
@@ -585,7 +583,7 @@ func metadataOnly(s session) error {
 	config.ContentType, config.AcceptContentTypes = "", ""
 	client := metadata.NewForConfigOrDie(config)
 	maps := s.client().CoreV1().ConfigMaps(s.namespace)
-	item := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "meta", Labels: map[string]string{"a": "b"}}, Data: map[string]string{"large": "x"}}
+	item := &corev1.ConfigMap{Name: "meta", Labels: map[string]string{"a": "b"}, Data: map[string]string{"large": "x"}}
 	if _, err := maps.Create(s, item, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -769,7 +767,7 @@ func (s session) leaseTimes(lease *coordinationv1.Lease) error {
 func increments(s session) error {
 	client := s.client()
 	maps := client.CoreV1().ConfigMaps(s.namespace)
-	start := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "counter"}, Data: map[string]string{"n": "0"}}
+	start := &corev1.ConfigMap{Name: "counter", Data: map[string]string{"n": "0"}}
 	if _, err := maps.Create(s, start, metav1.CreateOptions{}); err != nil {
 		return err
 	}
@@ -813,7 +811,7 @@ func increments(s session) error {
 func collections(s session) error {
 	maps := s.client().CoreV1().ConfigMaps(s.namespace)
 	for n := range 5 {
-		item := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("gone-%d", n), Labels: map[string]string{"go": "away"}}}
+		item := &corev1.ConfigMap{Name: fmt.Sprintf("gone-%d", n), Labels: map[string]string{"go": "away"}}
 		if _, err := maps.Create(s, item, metav1.CreateOptions{}); err != nil {
 			return err
 		}

@@ -157,7 +157,9 @@ func main() {
 		Host:               os.Args[1],
 		UserAgent:          "bench",
 		DisableCompression: true, // A request sets Accept-Encoding itself.
-		TLSClientConfig:    rest.TLSClientConfig{CAFile: os.Args[2], CertFile: os.Args[3], KeyFile: os.Args[4]},
+		CAFile:             os.Args[2],
+		CertFile:           os.Args[3],
+		KeyFile:            os.Args[4],
 	})
 	if err != nil {
 		log.Fatal(err)
