@@ -1,6 +1,6 @@
 module kubeforge.test/flannel
 
-go 1.26.0
+go 1.27.0
 
 // Only flannel's backend for Tencent's cloud uses it; the version that flannel names is not to be had everywhere.
 replace github.com/tencentcloud/tencentcloud-sdk-go/tencentcloud/vpc => github.com/tencentcloud/tencentcloud-sdk-go/tencentcloud/vpc v1.0.800

@@ -1,6 +1,6 @@
 """Builds flannel's images under the names in its manifest.
 
-`go.mod` and `plugin/go.mod` have the versions. Needs Go 1.26 and iptables; compiling takes minutes.
+`go.mod` and `plugin/go.mod` have the versions. Needs Go 1.27 and iptables; compiling takes minutes.
 """
 
 import functools

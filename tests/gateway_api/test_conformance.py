@@ -1,7 +1,7 @@
 """Upstream's Gateway API conformance suite on a small KubeForge cluster, or on GATEWAY_KUBECONFIG.
 
 `go.mod` has the suite's version. Its pods run a program from the same module, which is built locally and
-loaded onto the machine under their image names, so no registry is needed. Needs Go 1.26; the first run
+loaded onto the machine under their image names, so no registry is needed. Needs Go 1.27; the first run
 compiles for minutes.
 """
 

@@ -1,7 +1,7 @@
 """Runs operators' own test suites, written for upstream's API server, against ours.
 
 Each module's tests start the binaries in KUBEBUILDER_ASSETS, the directory from `kubeforge dev --assets`. The
-versions are set in `go.mod`. Needs Go 1.26; the first run compiles for minutes.
+versions are set in `go.mod`. Needs Go 1.27; the first run compiles for minutes.
 """
 
 from __future__ import annotations
