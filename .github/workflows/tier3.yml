@@ -44,10 +44,8 @@ jobs:
           persist-credentials: false
           fetch-depth: 0  # The upgrade tests install earlier releases from the history.
       - uses: ./.github/actions/prepare-runner
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e  # v7.0.0
-        with:
-          go-version: "1.26"
-          cache: false
+      - uses: ./.github/actions/client-toolchains
+        if: contains(matrix.suites, 'test-clients')
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476  # v3.0.0
         with:
           init-shell: none
@@ -59,7 +57,9 @@ jobs:
       - name: Run the suites
         env:
           SUITES: ${{ matrix.suites }}
-        run: sudo env "PATH=$PATH" CI=true make test-all FULL=1 RERUN=1 KEEP_GOING=1 SUITES="$SUITES"
+        run: |
+          sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" CI=true make test-all FULL=1 RERUN=1 KEEP_GOING=1 \
+            SUITES="$SUITES"
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f  # v7.0.0
         if: always()
         with:

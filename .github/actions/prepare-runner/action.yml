@@ -13,6 +13,10 @@ runs:
         sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
         sudo git config --system --add safe.directory "$GITHUB_WORKSPACE/.git"
         chmod o+x "$HOME"
+    - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e  # v7.0.0
+      with:
+        go-version: "1.27"
+        cache: false
     - name: Install the system packages
       shell: bash
       run: |
