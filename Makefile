@@ -78,8 +78,9 @@ $(APT_STAMP): scripts/test-packages.sh
 .cache/bin/h2spec: scripts/build-go-program.sh scripts/h2spec/go.mod
 	@bash scripts/build-go-program.sh scripts/h2spec github.com/summerwind/h2spec/cmd/h2spec $(CURDIR)/$@
 
-# Any Go since 1.19 builds it, including Debian 12's, which the second tier installs where there is none.
-.cache/bin/linearizability: $(wildcard tests/chaos/linearizability/*) | $(APT_STAMP)
+# The second tier must not skip this check, so a missing or old Go is an error here.
+.cache/bin/linearizability: $(wildcard tests/chaos/linearizability/*)
+	@bash scripts/check-go.sh tests/chaos/linearizability
 	cd tests/chaos/linearizability && go build -buildvcs=false -o $(CURDIR)/$@ .
 
 PULUMI := github.com/pulumi/pulumi
@@ -154,7 +155,7 @@ test: $(STAMP)  ## linters, unit tests, component tests on SQLite; as root also 
 test-tier2: $(STAMP)  ## what CI runs after `make test`: the other component tests, the roles, an HA cluster; needs root
 	@$(RUN_SUITES) tier2
 
-test-all: $(STAMP)  ## every suite that has not passed on this code; SUITES="test-go test-layouts" selects; needs root, Go 1.26 and qemu
+test-all: $(STAMP)  ## every suite that has not passed on this code; SUITES="test-go test-layouts" selects; needs root, Go 1.27 and qemu
 	@$(RUN_SUITES) --continue $(SUITES)
 
 $(ALL_SUITES): $(STAMP)

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # A program that tests need, compiled from the Go modules of a folder: some minutes on two cores the first time, seconds
-# once Go's own cache has them. Where there is no Go 1.26, tests that need it are skipped, but for those of clouds when
+# once Go's own cache has them. Where there is no Go 1.27, tests that need it are skipped, but for those of clouds when
 # an engine of Pulumi's is on the PATH. Usage: build-go-program.sh FOLDER PACKAGE RESULT [LINKER_FLAG]...
 set -euo pipefail
 folder=$1 package=$2 result=$3
 shift 3
-if ! go version 2>/dev/null | grep -qE ' go1\.(2[6-9]|[3-9][0-9])'; then
-  echo "Go 1.26 is not here: $(basename "$result") is not made, and tests that need it are skipped"
+if ! bash "$(dirname "$0")/check-go.sh" "$folder"; then
+  echo "$(basename "$result") is not built, and tests that need it are skipped."
   exit 0
 fi
 echo "compiling $(basename "$result"), which takes minutes the first time"

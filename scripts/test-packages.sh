@@ -8,7 +8,6 @@ packages=(etcd-server etcd-client 'containerd|containerd.io' 'runc|containerd.io
   openssh-server zstd xz-utils bzip2 wireguard-go wireguard-tools bird2 ipvsadm prometheus ufw restic
   libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils dnsmasq-base
   charon-systemd strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins)
-command -v go >/dev/null || packages+=(golang-go)
 # Ubuntu has no package chromium. Its chromium-browser installs a snap.
 if ! command -v chromium chromium-browser google-chrome >/dev/null; then
   if grep -qx ID=ubuntu /etc/os-release; then packages+=(chromium-browser); else packages+=(chromium); fi
