@@ -62,7 +62,7 @@ def check_node_storage_is_removed_only_without_volumes(walk):
 @pytest.mark.parametrize("name", WALKS)
 def test_every_step_gives_the_same_cluster_as_a_fresh_install(tmp_path, files, name):
     if "flannel" in name and not (files.directory / "flannel.tar").exists():
-        assert shutil.which("go"), "flannel's images are built with Go 1.26"
+        assert shutil.which("go"), "flannel's images are built with Go 1.27"
         flannel_images.build(tmp_path)
         for file in ("kube-flannel.yml", "flannel.tar", "plugin.tar"):
             shutil.move(tmp_path / file, files.directory)
