@@ -54,18 +54,25 @@ class CertificateAuthority:
                 raise ValueError(f"{self.key_pair_files.key} is not a key that this program created")
             self._private_key = key
             self._certificate = x509.load_pem_x509_certificate(self.key_pair_files.certificate.read_bytes())
-            return
-        directory.mkdir(parents=True, exist_ok=True)
-        self._private_key = ec.generate_private_key(ec.SECP256R1())
+            # Releases up to 0.6.0 wrote no key identifier. With the same key, their kubeconfigs stay valid.
+            if any(
+                extension.oid == x509.SubjectKeyIdentifier.oid for extension in self._certificate.extensions
+            ):
+                return
+        else:
+            directory.mkdir(parents=True, exist_ok=True)
+            self._private_key = ec.generate_private_key(ec.SECP256R1())
+            write_private_file(self.key_pair_files.key, private_key_pem(self._private_key))
+        public_key = self._private_key.public_key()
         name = certificate_names.build_subject(NAME)
         self._certificate = (
-            _certificate_builder(name, name, self._private_key.public_key())
+            _certificate_builder(name, name, public_key)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(_key_usage(signs_certificates=True), critical=True)
             .sign(self._private_key, hashes.SHA256())
         )
-        write_private_file(self.key_pair_files.key, private_key_pem(self._private_key))
-        self.key_pair_files.certificate.write_bytes(self.certificate_pem)
+        atomic_write.write(self.key_pair_files.certificate, self.certificate_pem, mode=0o644)
 
     @property
     def certificate_pem(self) -> bytes:
@@ -77,8 +84,11 @@ class CertificateAuthority:
         """Issues a PEM certificate and key: for a client, or for a server with the SANs in ``server``."""
         key = ec.generate_private_key(ec.SECP256R1())
         usage = ExtendedKeyUsageOID.CLIENT_AUTH if server is None else ExtendedKeyUsageOID.SERVER_AUTH
+        # From Python 3.13 on, clients such as urllib3 reject a certificate without it.
+        issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._private_key.public_key())
         builder = (
             _certificate_builder(_subject(name, groups), self._certificate.subject, key.public_key())
+            .add_extension(issuer_key, critical=False)
             .add_extension(_key_usage(signs_certificates=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
         )

@@ -1,7 +1,7 @@
 """Builders for certificates and certificate signing requests.
 
 They use none of the product's code, so they can also build what the product would never issue. A
-certificate has only the extensions that the test asks for.
+certificate has only the extensions that the test asks for, and those that a chain needs since Python 3.13.
 """
 
 from __future__ import annotations
@@ -38,6 +38,14 @@ def _general_name(name: str | x509.GeneralName) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
+def _strict_extensions(public_key, signing_key, is_ca, has_issuer):
+    if has_issuer:
+        yield x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key()), False
+    if is_ca:
+        yield x509.SubjectKeyIdentifier.from_public_key(public_key), False
+        yield x509.KeyUsage(True, False, False, False, False, True, True, False, False), True
+
+
 def certificate(
     subject: str | x509.Name,
     signing_key: Any,
@@ -50,12 +58,13 @@ def certificate(
     usages: Iterable[x509.ObjectIdentifier] = (),
     sans: Iterable[str | x509.GeneralName] = (),
     extensions: Iterable[tuple[x509.ExtensionType, bool]] = (),
+    has_identifiers: bool = True,
 ) -> x509.Certificate:
     """Returns a certificate, which is self-signed unless ``issuer`` and ``public_key`` are given.
 
     A name that is a string is a common name. By default, the certificate is valid from five minutes ago for
     two days. ``ca`` adds the basic constraints, and ``extensions`` are pairs of an extension and whether it
-    is critical.
+    is critical. With ``has_identifiers``, a chain passes OpenSSL's strict verification.
     """
     now = datetime.now(UTC)
     builder = x509.CertificateBuilder(
@@ -72,7 +81,12 @@ def certificate(
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     if names := [_general_name(name) for name in sans]:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    for extension, critical in extensions:
+    defaults = _strict_extensions(public_key or signing_key.public_key(), signing_key, ca, issuer is not None)
+    by_oid = {
+        extension.oid: (extension, critical)
+        for extension, critical in (*(defaults if has_identifiers else ()), *extensions)
+    }
+    for extension, critical in by_oid.values():
         builder = builder.add_extension(extension, critical)
     return builder.sign(signing_key, hashes.SHA256())
 
