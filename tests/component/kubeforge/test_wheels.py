@@ -22,9 +22,7 @@ def test_every_requirement_has_a_wheel(python: str, arch: str) -> None:
     locked = python_dependencies.resolve_requirements(
         requirements, python_dependencies.Target(python, arch), LOCK
     )
-    assert {line.partition(" ")[0] for line in locked.splitlines()} >= {
-        line.partition(";")[0] for line in requirements
-    }
+    assert {line.partition(" ")[0] for line in locked.splitlines()} >= set(requirements)
 
 
 def test_wheel_with_wrong_hash_is_rejected(tmp_path: Path) -> None:

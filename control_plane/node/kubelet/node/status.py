@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine as machines
-from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.node.node_capacity import allocatable as allocatable
 from control_plane.node.kubelet.node.node_capacity import compute_capacity as compute_capacity
 from control_plane.node.kubelet.node.node_capacity import (
@@ -20,6 +19,9 @@ from control_plane.node.kubelet.node.node_capacity import (
 from control_plane.node.kubelet.node.node_capacity import extended_resources as extended_resources
 from control_plane.node.kubelet.node.node_status_input import Image as Image
 from control_plane.node.kubelet.node.node_status_input import NodeStatusInput as NodeStatusInput
+
+if TYPE_CHECKING:  # The simulated nodes of `kubeforge-dev` use this module, and have no protobuf.
+    from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
 VERSION: Final = "v1.37.0"
 #: Features that the oldest kubelet within the version skew may lack (KEP-5328).
