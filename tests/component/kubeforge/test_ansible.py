@@ -217,6 +217,16 @@ def test_a_sudo_password_that_is_an_ordinary_word_does_not_change_a_plan(
     assert f"{tmp_path}/kubeforge" in repr(model.items_from_events(received)["m1"])
 
 
+def test_a_failure_is_reported_with_its_loop_item_and_without_masks(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    """A mask in a well-known text would reveal the password, and hide the text from our hints."""
+    task = {"name": "Break", "ansible.builtin.raw": "echo No space left >&2; exit {{ item }}", "loop": [0, 3]}
+    received = run_behind_sudo_password(tmp_path, state, task | {"ignore_errors": True}, "space")
+    [output] = [event.output for event in received if event.status == "ignored"]
+    assert (output["item"], output["rc"], output["stderr"].strip()) == (3, 3, "No space left")
+
+
 def test_deferred_wait_for_services_is_recorded_for_the_drift_check(
     tmp_path: Path, state: states.ClusterState
 ) -> None:

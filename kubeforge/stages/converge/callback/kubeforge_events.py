@@ -100,7 +100,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         if task.no_log or "censored" in values:
             fields["hidden"] = True
         else:
-            fields["output"] = _failure_output(result.result, status)
+            fields["output"] = _failure_output(values, status)
             fields["rendered_call"] = values.get("rendered_call", "")
             if status == "changed" or self._extract_diffs(values):
                 fields["diff"] = self._extract_diffs(values)
@@ -125,13 +125,16 @@ def _unmasked_values(result: Any) -> Any:
     """Return a task's result as the task made it.
 
     ansible-core 2.22 replaces a login's password wherever it occurs, even in a key or a path. A rollout would
-    then write the placeholder into the machines' files.
+    then write the placeholder into the machines' files, and a well-known message would reveal the password.
     """
     original = getattr(result, "_CallbackTaskResult__utr", None)
     if original is None:
         return result.result
     is_hidden = result.task.no_log or original.no_log
-    return original.as_result_dict(for_callback=True, censor_callback_result=is_hidden)
+    values = original.as_result_dict(for_callback=True, censor_callback_result=is_hidden)
+    for item, item_values in zip(original.loop_results or (), values.get("results", ()), strict=False):
+        item_values["failed"] = item.failed  # It no longer tells callbacks which item has failed.
+    return values
 
 
 def _truncate(value: Any) -> Any:
