@@ -18,9 +18,9 @@ from cryptography.x509.oid import NameOID
 from control_plane.api import certificate_subjects
 
 _T = TypeVar("_T", bound=x509.ExtensionType)
-#: The last byte of the OID of an extension with no SANs or no policies, in DER.
-_EMPTY_EXTENSION = re.compile(rb"(?<=\x06\x03\x55\x1d)[\x11\x20](?=(?:\x01\x01\xff)?\x04\x02\x30\x00)")
-_UNASSIGNED_OIDS = {b"\x11": b"\x7e", b"\x20": b"\x7f"}
+#: The last byte of the OID of an extension with no alternative names or no policies, in DER.
+_EMPTY_EXTENSION = re.compile(rb"(?<=\x06\x03\x55\x1d)[\x11\x12\x20](?=(?:\x01\x01\xff)?\x04\x02\x30\x00)")
+_UNASSIGNED_OIDS = {b"\x11": b"\x7d", b"\x12": b"\x7e", b"\x20": b"\x7f"}
 _STAND_INS = {x509.ObjectIdentifier(f"2.5.29.{byte[0]}") for byte in _UNASSIGNED_OIDS.values()}
 
 
@@ -41,7 +41,7 @@ def identity_of(signed: x509.Certificate | x509.CertificateSigningRequest) -> ce
 
 
 def extensions_of(signed: x509.Certificate | x509.CertificateSigningRequest) -> x509.Extensions:
-    """Returns the extensions without empty lists of SANs or policies, which Go accepts.
+    """Returns the extensions without empty lists of alternative names or policies, which Go accepts.
 
     ``cryptography`` rejects them, so it then reads a copy in which they have unassigned OIDs. A critical one
     remains, as an unknown extension.

@@ -14,7 +14,8 @@ from tests.support import certs
 CA_KEY = certs.new_key()
 NO_SANS = x509.UnrecognizedExtension(x509.OID_SUBJECT_ALTERNATIVE_NAME, b"\x30\x00")
 NO_POLICIES = x509.UnrecognizedExtension(x509.OID_CERTIFICATE_POLICIES, b"\x30\x00")
-EMPTY = [(NO_SANS, False), (NO_POLICIES, False)]
+NO_ISSUER_NAMES = x509.UnrecognizedExtension(x509.OID_ISSUER_ALTERNATIVE_NAME, b"\x30\x00")
+EMPTY = [(NO_SANS, False), (NO_POLICIES, False), (NO_ISSUER_NAMES, False)]
 
 
 def verify(extensions, **options):
