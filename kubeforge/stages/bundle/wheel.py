@@ -75,7 +75,9 @@ def _read_package_metadata(extras: Sequence[str]) -> tuple[str, tuple[str, ...],
         scripts = tuple(f"{name} = {target}" for name, target in sorted(project["scripts"].items()))
         optional_dependencies = project["optional-dependencies"]
         requirements = tuple(
-            line for extra_name in extras for line in optional_dependencies.get(extra_name, ())
+            line.partition(";")[0]  # The markers only exclude Pythons that no machine has.
+            for extra_name in extras
+            for line in optional_dependencies.get(extra_name, ())
         )
         return __version__, requirements, _control_plane_scripts(scripts)
     try:
