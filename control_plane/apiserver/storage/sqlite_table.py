@@ -71,7 +71,11 @@ class Table:
         self._undo_log: list[tuple[str, LiveKey | None]] = []
         self._live_keys: dict[str, LiveKey] = {}
         self._expiry_heap: list[tuple[float, str, int]] = []
-        self._initialize_database(synchronous)
+        try:
+            self._initialize_database(synchronous)
+        except BaseException:
+            self._db.close()
+            raise
 
     def _initialize_database(self, synchronous: str) -> None:
         db = self._db

@@ -7,7 +7,6 @@ import json
 import os
 import pty
 import select
-import signal
 import socket
 import subprocess
 import sys
@@ -202,9 +201,10 @@ def test_exec_with_tty_is_resized_and_reads_input(
     if binary is None:
         pytest.skip("kubectl is not there")
     arguments = [binary, "--kubeconfig", str(apiserver.kubeconfig()), "-n", namespace]
-    child, terminal = pty.fork()
-    if child == 0:
-        os.execv(binary, [*arguments, "exec", "-it", "p", "--", "sh"])
+    terminal, device = pty.openpty()
+    command = ["setsid", "--ctty", *arguments, "exec", "-it", "p", "--", "sh"]
+    child = subprocess.Popen(command, stdin=device, stdout=device, stderr=device)
+    os.close(device)
     try:
         os.write(terminal, b"hello\n")
         output = b""
@@ -218,6 +218,6 @@ def test_exec_with_tty_is_resized_and_reads_input(
         assert set(size) == {"Width", "Height"}
         assert "tty=1" in kubelet.requests[-1][1] and "error=1" not in kubelet.requests[-1][1]
     finally:
-        os.kill(child, signal.SIGKILL)
-        os.waitpid(child, 0)
+        child.kill()
+        child.wait()
         os.close(terminal)
