@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane.api import go_base64
+from control_plane.api import go_base64, yaml_merges
 from control_plane.lib.tls import chain as tls_chain
 from control_plane.lib.tls import openssl as tls_openssl
 from control_plane.lib.tls import trust as tls_trust
@@ -90,7 +90,7 @@ def load_kubeconfig(path: str, context: str = "") -> ClientConfig:
     """
     try:
         with open(path, "rb") as file:
-            document = yaml.load(file, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+            document = yaml.load(file, Loader=yaml_merges.SafeLoader)
     except OSError as error:
         raise ConfigError(f"cannot read kubeconfig {path}: {error.strerror}") from error
     except yaml.YAMLError as error:

@@ -20,6 +20,7 @@ from prometheus_client.samples import Sample
 from prometheus_client.utils import floatToGoString
 
 from control_plane import GIT_VERSION, KUBERNETES_VERSION
+from control_plane.api import yaml_merges
 from control_plane.component_base.flags import UsageError, Values, read_file
 from control_plane.lib.metrics.histogram import HistogramFamily, Series
 
@@ -183,7 +184,7 @@ def _allowed_labels(values: Values) -> dict[str, dict[str, frozenset[str]]]:
     manifest = values.get_string("allow-metric-labels-manifest")
     if manifest:
         try:
-            document = yaml.safe_load(read_file(manifest, "allow-metric-labels-manifest")) or {}
+            document = yaml_merges.safe_load(read_file(manifest, "allow-metric-labels-manifest")) or {}
         except yaml.YAMLError as error:
             raise UsageError(f"--allow-metric-labels-manifest {manifest}: {error}") from error
         if not isinstance(document, dict) or not all(isinstance(value, str) for value in document.values()):

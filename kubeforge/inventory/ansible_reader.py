@@ -19,6 +19,7 @@ from ansible import _internal as controller
 from ansible import constants
 from ansible._internal._datatag._tags import Origin, TrustedAsTemplate
 from ansible._internal._display_utils import DeferredWarningContext
+from ansible._internal._yaml._constructor import AnsibleInstrumentedConstructor
 from ansible.errors import AnsibleError
 from ansible.inventory.manager import InventoryManager
 from ansible.module_utils._internal._datatag import AnsibleTagHelper
@@ -32,10 +33,12 @@ from ansible.utils.collection_loader import AnsibleCollectionConfig
 from ansible.utils.display import Display
 from ansible.vars.manager import VariableManager
 
+from control_plane.api import yaml_merges
 from kubeforge import errors
 from kubeforge.inventory import ansible_errors, model, source_locations, text
 
 controller.setup()
+AnsibleInstrumentedConstructor.flatten_mapping = yaml_merges.flatten_mapping
 
 _SKIP_WARNINGS = re.compile(
     r"Failed to parse|Unable to parse|Skipping|Found duplicate|No inventory was parsed"

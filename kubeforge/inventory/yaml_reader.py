@@ -13,11 +13,12 @@ from typing import Any
 
 import yaml
 
+from control_plane.api import yaml_merges
 from kubeforge import errors
 from kubeforge.inventory import text
 
 
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # not built in everywhere
+class _Loader(yaml_merges.SafeLoader):
     pass
 
 

@@ -20,6 +20,7 @@ PARTS = {
     "ansible._internal._datatag._tags:Origin": "path description line_num",
     "ansible._internal._datatag._tags:TrustedAsTemplate": "",
     "ansible._internal._display_utils:DeferredWarningContext": "variables",
+    "ansible._internal._yaml._constructor:AnsibleInstrumentedConstructor.flatten_mapping": "",
     "ansible._internal._yaml._errors:AnsibleYAMLParserError": "",
     "ansible._internal._templating._jinja_bits:AnsibleEnvironment.compile": "self",
     "ansible._internal._templating._jinja_bits:_TemplateCompileContext.current": "optional",

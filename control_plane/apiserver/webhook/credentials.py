@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane.api import go_base64
+from control_plane.api import go_base64, yaml_merges
 from control_plane.api.meta import Object
 from control_plane.lib.tls import chain as tls_chain
 
@@ -96,7 +96,7 @@ class KubeConfig:
         except OSError as error:
             raise ValueError(f"cannot read the kubeconfig {path}: {error.strerror}") from error
         try:
-            document = yaml.safe_load(text)
+            document = yaml_merges.safe_load(text)
         except yaml.YAMLError as error:
             raise ValueError(f"{path}: {' '.join(str(error).split())}") from error
         if not isinstance(document, dict) or document.get("kind", "Config") != "Config":

@@ -15,7 +15,7 @@ from typing import IO, Final
 import msgspec
 import yaml
 
-from control_plane.api import meta, protobuf, scheme, stored_versions
+from control_plane.api import meta, protobuf, scheme, stored_versions, yaml_merges
 from control_plane.apiserver.storage import sqlite, sqlite_table, value
 from control_plane.apiserver.storage.encryption import configuration, providers, transformer
 from control_plane.dev.rehearsal.findings import Findings, RehearsalError
@@ -130,7 +130,7 @@ def build_encryption_rules(content: bytes) -> providers.Rules:
     Raises: RehearsalError.
     """
     try:
-        document = {"resources": yaml.safe_load(content)["resources"]} if content else {}
+        document = {"resources": yaml_merges.safe_load(content)["resources"]} if content else {}
         return providers.build_rules(msgspec.convert(document, configuration.EncryptionConfiguration), "")
     except (yaml.YAMLError, LookupError, TypeError, ValueError):
         # The parser's message would quote the keys.

@@ -12,6 +12,7 @@ import msgspec
 import yaml
 from cryptography import x509
 
+from control_plane.api import yaml_merges
 from control_plane.lib.tls import certificates
 
 _END = b"-----END CERTIFICATE-----\n"
@@ -75,7 +76,7 @@ def replacement_files(tree: Path, stored: StoredCertificate, new: certificates.P
 def client_certificate_path(kubeconfig: Path) -> Path | None:
     """Return the certificate file that a kubeconfig refers to, or None when it has none."""
     try:
-        user = yaml.safe_load(kubeconfig.read_text())["users"][0]["user"]
+        user = yaml_merges.safe_load(kubeconfig.read_text())["users"][0]["user"]
         return Path(kubeconfig.parent, user["client-certificate"])
     except (OSError, yaml.YAMLError, KeyError, IndexError, TypeError, ValueError):
         return None
@@ -84,7 +85,7 @@ def client_certificate_path(kubeconfig: Path) -> Path | None:
 def client_pair_from_kubeconfig(text: str) -> certificates.Pair | None:
     """Return the client certificate and key inside a kubeconfig, or None when it has none."""
     try:
-        document: Any = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        document: Any = yaml.load(text, Loader=yaml_merges.SafeLoader)
         user = document["users"][0]["user"]
         return certificates.Pair(
             base64.b64decode(user["client-certificate-data"]), base64.b64decode(user["client-key-data"])

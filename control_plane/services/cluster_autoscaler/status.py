@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from control_plane.api import v1
+from control_plane.api import v1, yaml_merges
 from control_plane.api.meta import Object, format_time, is_condition_true, name_of, namespace_of
 from control_plane.services.cluster_autoscaler.decisions import Decision
 from control_plane.services.cluster_autoscaler.messages import Pool, Request
@@ -28,7 +28,7 @@ def build_status_config_map(
     nodes: Sequence[v1.Node], request: Request, decision: Decision, now: datetime, before: Object | None
 ) -> Object:
     """Builds the status ConfigMap. Transition times carry over from the current one, ``before``."""
-    parsed_status = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
+    parsed_status = yaml_merges.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
     previous_status = parsed_status if isinstance(parsed_status, dict) else {}
     groups = {group.get("name"): group for group in previous_status.get("nodeGroups") or ()}
     text = str(now)

@@ -10,6 +10,7 @@ from typing import Any
 
 import yaml
 
+from control_plane.api import yaml_merges
 from control_plane.api.meta import Object
 
 _TRAEFIK_GROUPS = ("traefik.io", "traefik.containo.us")
@@ -61,7 +62,7 @@ def _values(spec: dict[str, Any]) -> dict[str, Any]:
     text = str(spec.get("valuesContent") or "")
     if any(isinstance(event, yaml.AliasEvent) for event in yaml.parse(text)):
         raise yaml.YAMLError("aliases can expand without limit")
-    values = _merge(_mapping(yaml.safe_load(text)), _mapping(spec.get("values")))
+    values = _merge(_mapping(yaml_merges.safe_load(text)), _mapping(spec.get("values")))
     for path, value in _mapping(spec.get("set")).items():
         if "[" in str(path):
             raise yaml.YAMLError("list indexes have no equivalent")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import yaml
 
+from control_plane.api import yaml_merges
 from kubeforge import errors
 from kubeforge.inventory.importers.result import Settings, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
@@ -41,7 +42,7 @@ def _chart_to_addon(chart: TrackedValue, repositories: dict[str, TrackedValue]) 
     set_nested_value(addon, "chart.name", name)
     set_nested_value(addon, "chart.version", chart["version"].read_text())
     try:
-        set_nested_value(addon, "chart.values", yaml.safe_load(chart["values"].read_text()))
+        set_nested_value(addon, "chart.values", yaml_merges.safe_load(chart["values"].read_text()))
     except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raise errors.ConfigError(

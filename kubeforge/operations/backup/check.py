@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from control_plane.api import meta
+from control_plane.api import meta, yaml_merges
 from control_plane.lib.datastore_files import archive, encryption_at_rest, entries, keys
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.stages.builtin_objects import manifests
@@ -68,7 +68,9 @@ def _manifest_from_snapshot(backup: restore_preparation.Contents) -> archive.Man
     }
     name = ""
     if configuration := unencrypted_values.pop(_KUBEADM_CONFIG_KEY, b""):
-        name = yaml.safe_load(entries.decode(configuration)["data"]["ClusterConfiguration"])["clusterName"]
+        name = yaml_merges.safe_load(entries.decode(configuration)["data"]["ClusterConfiguration"])[
+            "clusterName"
+        ]
     renew_times = [
         (entries.decode(value).get("spec") or {}).get("renewTime") or ""
         for value in unencrypted_values.values()

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import yaml
 
+from control_plane.api import yaml_merges
 from kubeforge.operations.support.safe_values import MASK, Filter
 
 #: The systemd directives that cannot hold a credential.
@@ -86,7 +87,7 @@ def _redact_file(path: str, content: str, value_filter: Filter) -> str:
         elif any(isinstance(event, yaml.AliasEvent) for event in yaml.parse(content)):
             return "This file is left out, because it has YAML aliases.\n"
         else:
-            data = yaml.safe_load(content)
+            data = yaml_merges.safe_load(content)
         return yaml.safe_dump(value_filter.filter_data(data), sort_keys=False)
     # PyYAML raises all of these for a scalar that does not fit its tag.
     except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError):

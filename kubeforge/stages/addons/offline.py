@@ -10,6 +10,7 @@ from pathlib import Path
 
 import yaml
 
+from control_plane.api import yaml_merges
 from kubeforge.inventory import model
 from kubeforge.stages.bundle import air_gap, cache, installer
 from kubeforge.stages.software import client_tools
@@ -60,7 +61,7 @@ def remote_resources(directory: Path, seen: set[Path] | None = None) -> Iterator
         return
     seen.add(file.resolve())
     try:
-        document = yaml.safe_load(file.read_bytes())
+        document = yaml_merges.safe_load(file.read_bytes())
     except (OSError, yaml.YAMLError):
         return  # Kustomize reports it.
     for key in _RESOURCE_LISTS if isinstance(document, dict) else ():

@@ -13,7 +13,7 @@ import jinja2
 import msgspec
 import yaml
 
-from control_plane.api import node_addresses
+from control_plane.api import node_addresses, yaml_merges
 from control_plane.api import node_storage as names
 from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
@@ -67,7 +67,7 @@ def render(directory: Path, values: Mapping[str, Any]) -> list[Object]:
     for path in sorted(directory.glob("*.yaml.j2")):
         text = _environment(directory).get_template(path.name).render(values)
         labels = {ADDON_LABEL: _ADDONS[path.name]} if path.name in _ADDONS else {}
-        documents = yaml.load_all(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        documents = yaml.load_all(text, Loader=yaml_merges.SafeLoader)
         objects += [_with_labels(document, labels) for document in documents if document]
     return objects
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from control_plane.api import yamltext
+from control_plane.api import yaml_merges, yamltext
 from control_plane.lib.files import atomic_write
 from kubeforge import errors, paths
 from kubeforge.state import local as states
@@ -101,7 +101,7 @@ def merge_into_file(target: Path, state: states.ClusterState, name: str) -> None
             f"another program is changing {target}", hint=f"try again; if there is none, delete {lock}"
         ) from error
     try:
-        admin = yaml.safe_load(state.kubeconfig.read_text())
+        admin = yaml_merges.safe_load(state.kubeconfig.read_text())
         try:
             own = yamltext.load(target.read_bytes()) if target.exists() else None
             document = merge({} if own is None else own, admin, name)

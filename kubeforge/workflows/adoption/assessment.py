@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane.api import meta, node_addresses
+from control_plane.api import meta, node_addresses, yaml_merges
 from kubeforge.config import families, schema, software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.inventory.importers.result import escape_templates
@@ -309,7 +309,9 @@ def _render_inventory(
     kubelets: dict[str, dict[str, Any]],
 ) -> str:
     groups: dict[str, dict[str, Any]] = {"control_plane": {}, "workers": {}, "etcd": {}}
-    common_settings = yaml.safe_load(Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0])
+    common_settings = yaml_merges.safe_load(
+        Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0]
+    )
     for machine_survey in surveys:
         machine, node = machine_survey.machine, by_name.get(machine_survey.machine.name)
         host = {

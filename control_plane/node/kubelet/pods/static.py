@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol, cast
 
 import yaml
 
-from control_plane.api import codec, errors, meta, pod_defaults, v1, yamltext
+from control_plane.api import codec, errors, meta, pod_defaults, v1, yaml_merges, yamltext
 from control_plane.component_base import inotify
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.pods import static_validation
@@ -100,7 +100,7 @@ def _load_as_earlier_releases(text: bytes) -> meta.Object | None:
     would be rejected if the argument ``y`` became true. ``text`` must have passed the limits on aliases.
     """
     try:
-        document = json.loads(json.dumps(yaml.load(text, Loader=yaml.CSafeLoader)))
+        document = json.loads(json.dumps(yaml.load(text, Loader=yaml_merges.SafeLoader)))
         if not isinstance(document, dict) or document.get("kind") not in ("Pod", "PodList"):
             return None
         for item in document.get("items") or () if document["kind"] == "PodList" else [document]:
