@@ -4,7 +4,6 @@ import base64
 import gzip
 import json
 import subprocess
-import sys
 
 import msgspec
 import pytest
@@ -145,7 +144,7 @@ def test_recent_clients_come_from_the_audit_log_or_else_from_metrics(older, tmp_
             "apis": list(api_usage.request_paths(removed)),
         }
         output = subprocess.check_output(
-            [sys.executable, "-I", api_clients_program.__file__, json.dumps(arguments)]
+            ["/usr/bin/python3", "-I", api_clients_program.__file__, json.dumps(arguments)]
         )
         requests = msgspec.json.decode(output, type=api_usage.Requests)
         return "\n".join(api_usage.describe_clients({"cp1": requests}, removed))

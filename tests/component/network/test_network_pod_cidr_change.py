@@ -109,7 +109,10 @@ def test_policies_and_services_work_across_both_ranges(policies: PolicyNode) -> 
     for node.mode in ("nftables", "iptables"):
         node.stop()
         node.start(detectLocalMode="BridgeInterface", detectLocal={"bridgeInterface": "cni0"})
-        assert eventually(lambda: node.connect_from("pod-new", to_old, 80)) == ["pod-a", address]
+        # It is healthy as soon as it finds the earlier process's rules, which masquerade the new range.
+        eventually(
+            lambda: node.connect_from("pod-new", to_old, 80) == ["pod-a", address], "the pod's address"
+        )
         assert eventually(lambda: node.connect_from("pod-a", to_new, 80)) == ["pod-new", "10.244.1.2"]
         paths = {
             f"{source} to {target}": (source, target)
