@@ -351,7 +351,7 @@ static bool encode_bytes(struct state *s, unsigned number) {
     while (padding < 2 && padding < size && text[size - 1 - padding] == '=') padding++;
     TRY(put_tag(s, number, DELIMITED) && put_varint(s, size / 4 * 3 - padding));
     if (size == 0) return true;
-    uint8_t *out = s->out, last_text[4] = "AAAA", last_data[3];
+    uint8_t *out = s->out, last_text[4] = {'A', 'A', 'A', 'A'}, last_data[3];
     TRY(reserve(s, size / 4 * 3 - 3));
     for (; size > 4; size -= 4, text += 4, out += 3) TRY(decode_base64_group(text, out));
     s->out = out;

@@ -28,8 +28,9 @@ from kubeforge.stages.bundle import native_encoder
 from tests.support import typed_objects
 
 MUTANTS_PER_OBJECT = 40
+#: c2x is the name of C23 that GCC 13 on the Ubuntu runners knows too.
 _FLAGS = (
-    *("-std=c23", "-O1", "-g", "-shared", "-fPIC", "-Wall", "-Wextra", "-Wconversion", "-Werror"),
+    *("-std=c2x", "-O1", "-g", "-shared", "-fPIC", "-Wall", "-Wextra", "-Wconversion", "-Werror"),
     *("-fsanitize=address,undefined", "-fno-sanitize-recover=all"),
 )
 _TOKENS = (
