@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import os
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
@@ -252,6 +253,8 @@ def render_config(
 ) -> str:
     """Renders keepalived's configuration, with track files in ``folder`` and one link per IP family."""
     link_by_family = {":" in link.address: link for link in links}
+    # keepalived 2.3 runs without the guard if a directory on this path is a symlink.
+    python = f"{os.path.realpath(sys.base_prefix)}/bin/python3"
     parts = [
         f"""# Written by kube-network from the Services of type LoadBalancer; changes here are lost.
 global_defs {{
@@ -264,7 +267,7 @@ global_defs {{
     enable_script_security
     script_user root
     vrrp_notify_fifo {guard_file_path(folder, "fifo")}
-    vrrp_notify_fifo_script "{sys.base_prefix}/bin/python3 -IS {GUARD_PROGRAM} {folder}/{GUARD_CONFIG_NAME}"
+    vrrp_notify_fifo_script "{python} -IS {GUARD_PROGRAM} {folder}/{GUARD_CONFIG_NAME}"
 }}
 
 track_file {PROXY_FILE} {{
