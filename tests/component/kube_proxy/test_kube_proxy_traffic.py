@@ -221,6 +221,8 @@ def dns(proxy_node: ProxyNode, request: pytest.FixtureRequest) -> Iterator[tuple
     def query(source: int = 20053) -> str:
         return str(proxy_node.request_from(origin, address, port, udp=True, source=source, timeout=0.2)[0])
 
+    # An earlier Service can have had the same random node port, and its flow outlives a stopped kube-proxy.
+    proxy_node.node.exec("conntrack", "--flush")
     yield name, query
     path = f"/api/v1/namespaces/default/services/{name}"
     assert proxy_node.server.admin.request("DELETE", path).status == 200
@@ -233,7 +235,7 @@ def test_udp_flow_follows_endpoint_changes(
 ) -> None:
     name, request = dns
     with pytest.raises(OSError):
-        request()
+        pytest.fail(f"{request()} has answered for a Service without endpoints")
     proxy_node.set_endpoints(name, "pod-a", port=5353, protocol="UDP", conditions={"ready": False})
     with pytest.raises(OSError):
         request()
