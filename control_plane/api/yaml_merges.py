@@ -23,7 +23,7 @@ def flatten_mapping(loader: Any, node: yaml.MappingNode) -> None:
     for key, value in node.value:
         if key.tag == _MERGE:
             sources += reversed(value.value) if isinstance(value, yaml.SequenceNode) else [value]
-        elif key.tag == "tag:yaml.org,2002:value":  # YAML 1.1 gives the key `=` a type of its own.
+        elif key.tag == "tag:yaml.org,2002:value":  # YAML 1.1 has a special type for the key `=`.
             key.tag = "tag:yaml.org,2002:str"
     node.value = [entry for entry in node.value if entry[0].tag != _MERGE]
     # Each key is kept once, so that nested merges cannot grow exponentially.

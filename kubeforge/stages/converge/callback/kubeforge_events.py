@@ -133,7 +133,7 @@ def _unmasked_values(result: Any) -> Any:
     is_hidden = result.task.no_log or original.no_log
     values = original.as_result_dict(for_callback=True, censor_callback_result=is_hidden)
     for item, item_values in zip(original.loop_results or (), values.get("results", ()), strict=False):
-        item_values["failed"] = item.failed  # It no longer tells callbacks which item has failed.
+        item_values["failed"] = item.failed  # Its results for callbacks lack this key.
     return values
 
 
