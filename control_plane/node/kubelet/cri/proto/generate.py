@@ -1,6 +1,6 @@
 """Regenerates the messages from the proto files: ``python -m control_plane.node.kubelet.cri.proto.generate``.
 
-Needs grpcio-tools, a development dependency; the result is committed.
+Needs grpcio-tools, which ``make need-system-python`` installs; the result is committed.
 """
 
 from __future__ import annotations
