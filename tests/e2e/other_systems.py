@@ -22,6 +22,7 @@ systemctl enable --now read-only-usr
 """
 
 # firewalld keeps a Python, where RHEL 8 has it. NetworkManager leaves eth0 alone, which podman has set up.
+# /opt is a symlink, as in RHEL's image mode.
 ROCKY = """
 printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
 apt-get update -qq
@@ -35,11 +36,12 @@ mkdir -p /etc/pki/tls/certs; mv /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/
 systemctl mask NetworkManager-wait-online; systemctl reload dbus
 systemctl start firewalld NetworkManager; firewall-cmd --list-all
 ln -s /bin/false /usr/bin/dnf
+rmdir /opt; ln -s var/opt /opt
 """ + _STRIP.format(
     os_release="""'ID="rocky"' 'ID_LIKE="rhel centos fedora"' 'VERSION_ID="9.6"'""", programs=""
 )
 FLATCAR = (
-    "rm -rf /usr/lib/python3*"
+    "rm -rf /usr/lib/python3*; chown admin /opt"
     + _STRIP.format(os_release="ID=flatcar ID_LIKE=coreos VERSION_ID=4230.2.3", programs="ip ss nft")
     + _READ_ONLY_USR
 )

@@ -18,7 +18,7 @@ _ADDRESSES = {"debian": "10.71.0.11", "rocky": "10.71.0.12", "flatcar": "10.71.0
 _SYSTEMS = {"rocky": other_systems.ROCKY, "flatcar": other_systems.FLATCAR, "w1": other_systems.SUSE}
 _VIP = "10.71.0.50"
 _FOOTPRINT = """
-find /etc /opt /usr/local /var/lib/kubeforge /var/lib/haproxy 2>/dev/null | grep -v '^/etc/.*-$' || true
+find /etc /opt/ /usr/local /var/lib/kubeforge /var/lib/haproxy 2>/dev/null | grep -v '^/etc/.*-$' || true
 cut -d: -f1 /etc/passwd /etc/group
 cat /proc/[0-9]*/comm 2>/dev/null | grep -E 'kube|containerd|keepalived|haproxy|etcd|pause' || true
 """
@@ -63,9 +63,9 @@ def set_software(cluster, **settings):
 
 
 def running_programs(servers, machine):
-    """The executable of each unit that runs."""
+    """The executable of each unit that runs. One machine's /opt is a symlink to /var/opt."""
     rows = [line.split() for line in servers.shell(machine, _PROGRAMS).splitlines()]
-    return {row[0]: row[1] for row in rows if len(row) > 1}
+    return {row[0]: row[1].removeprefix("/var") for row in rows if len(row) > 1}
 
 
 def trees_in_use(servers, machine):
@@ -128,6 +128,12 @@ def test_services_load_only_the_bundled_libraries(cluster, servers):
     ]
     count_cas = "import ssl; print(ssl.create_default_context().cert_store_stats()['x509_ca'])"
     assert int(servers.shell("rocky", f'/opt/kubeforge/venv/bin/python3 -I -c "{count_cas}"')) > 50
+
+
+@pytest.mark.parametrize("machine", ["rocky", "flatcar"])
+def test_keepalived_runs_its_scripts_if_opt_is_a_symlink_or_belongs_to_a_user(cluster, servers, machine):
+    assert "VRRP_Script(haproxy) succeeded" in servers.shell(machine, "journalctl --unit keepalived")
+    assert servers.shell(machine, "/opt/kubeforge/bin/pgrep --full '[a]ddress_guard.json'", expect=None)
 
 
 def test_firewalld_restarts_beside_the_cluster(cluster, servers):

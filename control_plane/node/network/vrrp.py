@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-import os
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
@@ -253,8 +252,10 @@ def render_config(
 ) -> str:
     """Renders keepalived's configuration, with track files in ``folder`` and one link per IP family."""
     link_by_family = {":" in link.address: link for link in links}
-    # keepalived 2.3 runs without the guard if a directory on this path is a symlink.
-    python = f"{os.path.realpath(sys.base_prefix)}/bin/python3"
+    # keepalived disables a script if a directory on its path is a symlink or is not root's, as /opt may be.
+    python = (
+        "/usr/bin/python3" if sys.base_prefix == "/usr" else f"/usr/bin/env {sys.base_prefix}/bin/python3"
+    )
     parts = [
         f"""# Written by kube-network from the Services of type LoadBalancer; changes here are lost.
 global_defs {{

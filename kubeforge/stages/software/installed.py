@@ -12,6 +12,7 @@ from kubeforge.stages.software import packages
 
 _UNDO_LOG = "/run/kubeforge-rollout"
 # After an interrupted run, the running process can differ from the unit file. The process counts.
+# /proc shows its path without symlinks, and /opt may be one.
 # The next run reverts a wave that has not passed its checks; see the collection's remote/undo.py.
 SCRIPT = rf"""
 [ -d {_UNDO_LOG} ] && $as grep -qs '"healthy": false' {_UNDO_LOG}/log.json && reverts=yes || reverts=
@@ -20,7 +21,9 @@ for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
   path=$(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/$name.service 2>/dev/null)
   case $path in {packages.ROOT}/*)
     pid=$(systemctl show --property=MainPID --value $name)
-    case $(readlink /proc/$pid/exe) in */$name) path=$(readlink /proc/$pid/exe) ;; esac
+    running=$(readlink /proc/$pid/exe); real_root=$(readlink -f {packages.ROOT})
+    case $running in "$real_root"/*) running={packages.ROOT}${{running#"$real_root"}} ;; esac
+    case $running in */$name) path=$running ;; esac
   esac
   [ -n "$path" ] && echo "program=$name $path"
   [ -n "$reverts" ] && $as sed -n "s/^ExecStart=\([^ ]*\).*/reverted_program=$name \1/p" \

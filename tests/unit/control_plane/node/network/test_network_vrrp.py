@@ -268,7 +268,9 @@ def test_vrrp_interface_is_node_ip_interface_or_configured_one() -> None:
         keepalived.select_vrrp_link(LINKS, "192.0.2.1", "eth2")
 
 
-def test_the_guard_is_started_without_a_symlinked_directory(tmp_path, monkeypatch) -> None:
-    (tmp_path / "link").symlink_to("/usr")
-    monkeypatch.setattr("sys.base_prefix", str(tmp_path / "link"))
-    assert '"/usr/bin/python3 -IS' in vrrp.render_config([], own_name="a", links=[], folder="/run/a")
+@pytest.mark.parametrize(
+    ("prefix", "command"), [("/usr", "/usr/bin/python3"), ("/opt/a", "/usr/bin/env /opt/a/bin/python3")]
+)
+def test_keepalived_starts_the_guard_with_a_program_in_usr_bin(monkeypatch, prefix, command) -> None:
+    monkeypatch.setattr("sys.base_prefix", prefix)
+    assert f'"{command} -IS' in vrrp.render_config([], own_name="a", links=[], folder="/run/a")

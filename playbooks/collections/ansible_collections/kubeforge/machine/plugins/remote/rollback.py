@@ -160,7 +160,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         _, newer_files = restore_saved_files(release_dir)
         remove_newer_release_files(newer_files)
         if os.path.islink(f"{release_dir}/venv"):
-            runtime.activate_services_tree(releases.ROOT, os.path.realpath(f"{release_dir}/venv"))
+            runtime.activate_services_tree(releases.ROOT, os.readlink(f"{release_dir}/venv"))
         systemd.systemctl("daemon-reload")
         units = [
             unit_name

@@ -163,8 +163,9 @@ def find_unreadable_paths(root: str, services: str, python: str) -> dict[str, in
 
 def prune_unused_trees(folder: str, keep: set[str]) -> None:
     """Remove trees no longer used, and what an interrupted run left."""
+    real_paths = {os.path.realpath(path) for path in keep}  # /opt may be a symlink.
     for name in os.listdir(folder):
-        if os.path.join(folder, name) not in keep:
+        if os.path.realpath(os.path.join(folder, name)) not in real_paths:
             shutil.rmtree(os.path.join(folder, name), ignore_errors=True)
 
 
@@ -189,7 +190,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     packages_path = packages_tree_of(desired_paths["services"], python)
     has_changed = (
         bool(missing_layers)
-        or current_venv != desired_paths["services"]
+        or current_venv != os.path.realpath(desired_paths["services"])
         or packages_path != desired_paths["packages"]
         or _read_text(f"{current_venv}/pyvenv.cfg") != _virtualenv_settings(python, home)
         or not os.path.lexists(f"{current_venv}/bin/python3")

@@ -64,9 +64,10 @@ def collect_directory_references(root: str) -> str:
     files = [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/systemd/system/*.service")]
     files += [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/containerd/config.toml")]
     contents = []
+    roots = (root, os.path.realpath(root))  # /opt may be a symlink, which /proc resolves.
     for link in (*glob.glob("/proc/[0-9]*/exe"), *glob.glob("/opt/cni/bin/*")):
         with suppress(OSError):  # the process has exited, or it is no link
-            if (target := os.readlink(link)).startswith(root):
+            if (target := os.readlink(link)).startswith(roots):
                 contents.append(target)
                 files.append(f"{os.path.dirname(link)}/environ")
     for path in files:
@@ -80,7 +81,7 @@ def prune_unused_versions(directory: str) -> None:
     other_versions = set(glob.glob(f"{directory.rsplit('-', 2)[0]}-[0-9]*-*")) - {directory}
     in_use_text = collect_directory_references(os.path.dirname(directory)) if other_versions else ""
     for version_dir in other_versions:
-        if version_dir not in in_use_text:
+        if os.path.basename(version_dir) not in in_use_text:
             safe_remove.remove_tree(version_dir)
 
 

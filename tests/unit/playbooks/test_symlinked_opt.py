@@ -1,0 +1,76 @@
+"""`/opt` can be a symlink, to a larger disk or on an image-based system. `/proc` shows paths without it."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.archives import pack_archive
+from ansible_collections.kubeforge.machine.plugins.remote import releases, runtime, software
+
+from kubeforge.stages.software import installed
+
+PYTHON = Path("/usr/bin/python3").resolve().name.removeprefix("python")
+
+
+@pytest.fixture
+def root(tmp_path):
+    (tmp_path / "var/opt/kubeforge").mkdir(parents=True)
+    (tmp_path / "opt").symlink_to("var/opt")
+    return tmp_path / "opt/kubeforge"
+
+
+@pytest.fixture
+def install(root, tmp_path):
+    """Installs the services and packages of a release, and returns whether that changed anything."""
+    (tmp_path / f"tree/lib/python{PYTHON}/site-packages/__pycache__").mkdir(parents=True)
+    pack_archive(tmp_path / "tree", tmp_path / "tree.tar.gz")
+
+    def install_release(name):
+        params = {"root": str(root), "python": PYTHON, "packages": name, "services": name}
+        archives = dict.fromkeys(("packages_archive", "services_archive"), str(tmp_path / "tree.tar.gz"))
+        return runtime.run(params | archives, False)["changed"]
+
+    return install_release
+
+
+@contextlib.contextmanager
+def running(program):
+    program.parent.mkdir(parents=True)
+    shutil.copy("/bin/sh", program)
+    with subprocess.Popen([program], stdin=subprocess.PIPE) as process:
+        yield process
+
+
+def test_installed_services_are_reported_as_unchanged(install):
+    assert [install("1"), install("1")] == [True, False]
+
+
+def test_services_of_the_running_and_the_saved_release_are_not_pruned(install, root, tmp_path):
+    install("1")
+    releases.save_release("1", str(tmp_path))
+    for name in "234":
+        install(name)
+    assert sorted(os.listdir(root / "services")) == sorted(os.listdir(root / "packages")) == ["1", "3", "4"]
+
+
+def test_version_of_a_running_program_is_not_pruned(root, monkeypatch):
+    monkeypatch.setattr(software, "UNIT_TREES", ())
+    for name in ("containerd-1.0.0-a", "containerd-3.0.0-c"):
+        (root / name).mkdir()
+    with running(root / "containerd-2.0.0-b/containerd-shim"):
+        software.prune_unused_versions(str(root / "containerd-3.0.0-c"))
+    assert sorted(os.listdir(root)) == ["containerd-2.0.0-b", "containerd-3.0.0-c"]
+
+
+def test_version_of_a_running_program_is_reported(root, tmp_path):
+    (tmp_path / "units").mkdir()
+    (tmp_path / "units/etcd.service").write_text(f"ExecStart={root}/software/etcd-3.6.14-b/etcd\n")
+    script = installed.SCRIPT.replace("/etc/systemd/system", f"{tmp_path}/units")
+    with running(root / "software/etcd-3.5.33-a/etcd") as etcd:
+        script = f"systemctl() {{ echo {etcd.pid}; }}\n{script.replace('/opt/kubeforge', str(root))}"
+        output = subprocess.check_output(["sh", "-c", script], text=True)
+    lines = output.replace(str(root), "/opt/kubeforge").splitlines()
+    assert installed.parse(lines) == {"etcd": installed.Program("3.5.33", from_archive=True)}
