@@ -28,7 +28,11 @@ def start(main: Callable[[], int], output: Path) -> int:
     """Run `main` in a child that dies with this process, and return its PID."""
     sys.stdout.flush()
     sys.stderr.flush()
-    if pid := os.fork():
+    with warnings.catch_warnings():
+        # A worker of pytest-xdist has a thread that reads from its controller. No child uses that connection.
+        warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
+        pid = os.fork()
+    if pid:
         return pid
     code = HARNESS_ERROR
     try:
