@@ -129,12 +129,10 @@
           - /var/log/containers
           - /run/cni-ipam-state/kubeforge
           - /run/kube-network
-        linked:
+        linked:  # remote/reset.py has those that `adopt --undo` removes too.
           /etc/kubernetes: [pki, manifests, "*.conf", "*.yaml", "*.zip"]
-          /opt/kubeforge: [venv, services, packages, releases, software, bin, base]
           /var/lib/kubelet: [pki, pods, plugins, plugins_registry, config.yaml, device-plugins, pod-resources, pods-api,
                              checkpoints, image_manager, "*_state", allocation.json, resource-claims.json]
-          /var/lib/kube-apiserver: [state.db*]
           /var/lib/etcd: [member*, restored]
           /var/lib/containerd: [io.containerd.*, tmpmounts]
           /var/lib/kubeforge/volumes: ["pvc-{{ any_uid }}"]

@@ -36,7 +36,7 @@ mkdir -p /etc/pki/tls/certs; mv /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/
 systemctl mask NetworkManager-wait-online; systemctl reload dbus
 systemctl start firewalld NetworkManager; firewall-cmd --list-all
 ln -s /bin/false /usr/bin/dnf
-rmdir /opt; ln -s var/opt /opt
+umount /opt; rmdir /opt; ln -s var/opt /opt
 """ + _STRIP.format(
     os_release="""'ID="rocky"' 'ID_LIKE="rhel centos fedora"' 'VERSION_ID="9.6"'""", programs=""
 )

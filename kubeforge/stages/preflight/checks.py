@@ -22,6 +22,7 @@ from kubeforge.stages.preflight import (
     selinux,
     sudo,
     supported_systems,
+    symlinks,
 )
 from kubeforge.stages.software import downgrades
 from kubeforge.state import identity
@@ -136,6 +137,8 @@ def _errors_and_warnings(
         is_member = machine.name in member_names
         keeps_mtu = (is_member or is_adopted) and pod_requirements.runs_with_mtu(inventory, machine_facts)
         for text in pod_requirements.file_system_problems(inventory, machine, machine_facts):
+            (notes if is_member else errors).append(f"{machine.name}: {text}")
+        for text in symlinks.find_problems(inventory, machine, machine_facts.hidden_paths):
             (notes if is_member else errors).append(f"{machine.name}: {text}")
         for text in selinux.find_problems(machine_facts.selinux_enforcement):
             (notes if is_member else errors).append(f"{machine.name}: {text}")

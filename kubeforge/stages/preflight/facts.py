@@ -20,6 +20,7 @@ from kubeforge.stages.preflight import (
     interpreter,
     proc_network,
     selinux,
+    symlinks,
 )
 from kubeforge.stages.preflight.supported_systems import PYTHON_OF_OTHER_SYSTEMS, PYTHON_VERSIONS
 from kubeforge.stages.software import end_of_life, installed
@@ -151,7 +152,7 @@ done
 """
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 SCRIPT += interpreter.SCRIPT + datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
-SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT
+SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.SCRIPT
 SCRIPT += f"""
 for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
@@ -205,6 +206,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `missing_programs` are the paths that `program_checks` did not find.
     - `os_like` are the distributions that it derives from, and `system_python` is its default Python.
     - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
+    - `hidden_paths` lead through a symlink into a directory that the services cannot see.
     - `uses_base_tree` is our decision that it gets the bundled system packages.
     """
 
@@ -252,6 +254,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     host: host_network.HostNetwork = host_network.HostNetwork()
     api: api_address.ApiAddress = api_address.ApiAddress()
     image_file_system: str = ""
+    hidden_paths: dict[str, str] = {}
     lacks_overlayfs: bool = False
     has_nvidia_runtime: bool = False
     has_hybrid_cgroups: bool = False
@@ -375,6 +378,7 @@ def parse(text: str) -> Facts:
         host=host_network.parse(text.splitlines()),
         api=api_address.parse(values),
         image_file_system=values.get("image_file_system", ""),
+        hidden_paths=symlinks.parse(text.splitlines()),
         has_nvidia_runtime=values.get("nvidia_runtime") == "yes",
         has_hybrid_cgroups=bool(values.get("hybrid_cgroups")),
         lacks_overlayfs=values.get("overlayfs") == "no",

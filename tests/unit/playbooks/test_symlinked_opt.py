@@ -8,7 +8,14 @@ from pathlib import Path
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.archives import pack_archive
-from ansible_collections.kubeforge.machine.plugins.remote import releases, runtime, software
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    adoption,
+    releases,
+    rollback,
+    runtime,
+    software,
+)
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from kubeforge.stages.software import installed
 
@@ -74,3 +81,24 @@ def test_version_of_a_running_program_is_reported(root, tmp_path):
         output = subprocess.check_output(["sh", "-c", script], text=True)
     lines = output.replace(str(root), "/opt/kubeforge").splitlines()
     assert installed.parse(lines) == {"etcd": installed.Program("3.5.33", from_archive=True)}
+
+
+def test_rollback_is_refused_if_an_earlier_release_has_pruned_the_saved_services(
+    install, root, tmp_path, monkeypatch
+):
+    install("1")
+    releases.save_release("1", str(tmp_path))
+    install("2")
+    monkeypatch.setattr(releases, "ROOT", str(root))
+    assert rollback.run({"units": []}, True)["changed"]
+    shutil.rmtree(root / "services/1")
+    with pytest.raises(Failure, match=r"the services of release 1 are missing in .*services/1"):
+        rollback.run({"units": []}, True)
+
+
+def test_undone_adoption_keeps_a_symlink_and_the_other_files_behind_it(tmp_path):
+    for name in ("opt", "disk/services/1", "disk/theirs"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "opt/kubeforge").symlink_to("../disk")
+    adoption.remove_installed_files(str(tmp_path))
+    assert os.listdir(tmp_path / "opt/kubeforge") == ["theirs"]

@@ -374,3 +374,21 @@ def test_search_domain_with_a_wildcard_record_is_a_warning_until_pods_get_anothe
     errors, [warning] = check(f"search_domain=other.example\n{lines}", dns=dns)
     assert not errors and "search domain home.example" in warning and "dns.resolv_conf" in warning
     assert check(lines, dns=dns | {"resolv_conf": "nameserver 192.168.1.1"}) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("line", "directory"),
+    [("/opt/kubeforge /home/opt/kubeforge", "/home"), ("/var/lib/etcd /var/tmp/my etcd", "/var/tmp")],
+)
+def test_symlink_into_a_directory_that_services_cannot_see_is_rejected(check, line, directory):
+    [error], _ = check(f"real_path={line}")
+    assert (
+        f"{line.split()[0]} leads through a symlink into {directory}, which" in error
+        and "bind mount" in error
+    )
+    assert check(f"real_path={line}", installed=True) == ([], [error])
+
+
+@pytest.mark.parametrize("line", ["/opt/kubeforge /homes/a", "/opt/kubeforge", "/other /home/a", ""])
+def test_other_symlinks_pass(check, line):
+    assert check(f"real_path={line}") == ([], [])

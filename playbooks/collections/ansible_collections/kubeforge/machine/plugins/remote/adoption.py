@@ -20,7 +20,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     health,
     proxy_ports,
     releases,
-    safe_remove,
+    reset,
     systemd,
     undo,
 )
@@ -213,7 +213,7 @@ def remove_installed_files(top: str = "") -> None:
         "/var/lib/kubeforge/kube-apiserver",  # It records that the datastore had data.
     ]
     for path in managed_paths:
-        safe_remove.remove_tree(top + path)
+        reset.remove_paths(reset.path_or_linked_entries(top + path, reset.LINKED.get(path, ())))
 
 
 def uninstall_kubeforge(etcd_data: str) -> None:

@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
@@ -36,6 +37,11 @@ _REMOVE_PODS_COMMAND = (
     "-m",
     "control_plane.node.kubelet.remove_pods",
 )
+LINKED = {
+    "/opt/kubeforge": ("venv", "services", "packages", "releases", "software", "bin", "base"),
+    "/var/lib/kube-apiserver": ("state.db*",),
+}
+"""Our entries in directories that may be symlinks. The parameter `linked` names more."""
 
 
 class Ownership(NamedTuple):
@@ -137,6 +143,13 @@ def kill_processes(processes: set[int]) -> None:
             os.kill(process, signal.SIGKILL)
         except ProcessLookupError:
             continue
+
+
+def path_or_linked_entries(path: str, entries: Sequence[str]) -> list[str]:
+    """Return what to remove of a path. A symlink and its target are the administrator's, unlike `entries`."""
+    if not entries or not os.path.islink(path):
+        return [path]
+    return [entry for pattern in entries for entry in sorted(glob.glob(f"{path}/{pattern}"))]
 
 
 def remove_path_or_contents(path: str) -> None:
@@ -301,12 +314,8 @@ def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
     ]
     to_remove = []
     for path in (path for pattern in (*owned_paths, *params["paths"]) for path in sorted(glob.glob(pattern))):
-        entries = params["linked"].get(path)
-        if entries and os.path.islink(path) and path not in shared_paths:
-            # The link and its target are the administrator's, and the target may hold other data too.
-            to_remove += [entry for pattern in entries for entry in sorted(glob.glob(f"{path}/{pattern}"))]
-        else:
-            to_remove.append(path)
+        if path not in shared_paths:
+            to_remove += path_or_linked_entries(path, (LINKED | params["linked"]).get(path, ()))
     to_remove += managed_files.find_managed_files(params["written"])
     to_remove += sorted(filter(os.path.isfile, params.get("recorded", ())))
     return [

@@ -155,12 +155,18 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         raise Failure(
             f"the data has moved to etcd since release {name}, which would use its outdated SQLite data"
         )
+    services = os.readlink(f"{release_dir}/venv") if os.path.islink(f"{release_dir}/venv") else ""
+    # Up to 0.6.0, an upgrade pruned them if /opt was a symlink.
+    if services and not os.path.exists(f"{services}/pyvenv.cfg"):
+        raise Failure(
+            f"the services of release {name} are missing in {services}, so this machine cannot return to it"
+        )
     if not check:
         role_records.forget_files()
         _, newer_files = restore_saved_files(release_dir)
         remove_newer_release_files(newer_files)
-        if os.path.islink(f"{release_dir}/venv"):
-            runtime.activate_services_tree(releases.ROOT, os.readlink(f"{release_dir}/venv"))
+        if services:
+            runtime.activate_services_tree(releases.ROOT, services)
         systemd.systemctl("daemon-reload")
         units = [
             unit_name
