@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge.stages.bundle import oci
-from tests.e2e.cluster import run
-from tests.support import image_recipes
+from tests.support import host_programs, image_recipes
 
 WASM, GREETING = "localhost/hello-wasm:1", "Hello from Wasm\n"
 
@@ -51,12 +50,8 @@ def write_registry_image(path: Path) -> Path:
         b"version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/registry}}\nhttp: {addr: ':5000'}\n"
     )
     files = [
-        oci.File(path="registry", data=Path(program).read_bytes()),
+        *host_programs.program_with_libraries(Path(program), "registry"),
         oci.File(path="config.yml", data=config),
-        *(
-            oci.File(path=library.lstrip("/"), data=Path(library).read_bytes())
-            for library in re.findall(r"(/\S+) \(0x", run("ldd", program).stdout)
-        ),
     ]
     (name,) = re.findall(r"image: (\S+)", (image_recipes.ROOT / "examples/registry.yaml").read_text())
     return _write(path, name, files, {"Cmd": ["/registry", "serve", "/config.yml"]})

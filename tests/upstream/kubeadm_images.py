@@ -3,9 +3,7 @@
 import glob
 import hashlib
 import platform
-import re
 import shutil
-import subprocess
 import tarfile
 from pathlib import Path
 
@@ -14,7 +12,7 @@ import msgspec
 from kubeforge.config import software
 from kubeforge.stages.bundle import cache, images, oci
 from kubeforge.stages.software import downloads
-from tests.support import releases
+from tests.support import host_programs, releases
 
 REPOSITORY = "localhost/upstream"
 _STORE = cache.Cache(cache.default_root())
@@ -33,8 +31,7 @@ def _iptables_files():
     """This computer's iptables, with its extensions and libraries."""
     executable = shutil.which("xtables-nft-multi")
     paths = [executable, *glob.glob("/usr/lib/*/xtables/*.so")]
-    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", *paths], text=True))
-    files = [oci.File(path=path[1:], data=Path(path).read_bytes()) for path in sorted({*paths, *libraries})]
+    files = [host_programs.image_file(Path(path)) for path in (*paths, *host_programs.libraries(*paths))]
     names = [f"{tool}{verb}" for tool in ("iptables", "ip6tables") for verb in ("", "-save", "-restore")]
     return files + [oci.File(path=f"usr/local/bin/{name}", link=executable) for name in names]
 

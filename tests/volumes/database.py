@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import io
 import platform
-import re
 import subprocess
 import tarfile
 import threading
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from kubeforge.config import software
 from tests.e2e.cluster import Object, eventually, run, workload
+from tests.support import host_programs
 from tests.unit.kubeforge.operations.images import made
 
 IMAGE, NODE_PORT, PVC = "localhost/test/postgres:1", 30432, "default/data-db-0"
@@ -35,7 +35,7 @@ def write_image(path: Path) -> None:
     home = programs().parent
     files = [home / "bin/postgres", home / "bin/initdb", *map(Path, ("/bin/sh", "/bin/mv", "/bin/rm"))]
     files += [home / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
-    files += map(Path, set(re.findall(r"(/\S+) \(0x", run("ldd", *files).stdout)))
+    files += host_programs.libraries(*files)
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as archive:
         for file in (*files, Path("/usr/share/postgresql", home.name), Path("/usr/share/zoneinfo/UTC")):
