@@ -87,6 +87,8 @@ class RequestContext(msgspec.Struct, kw_only=True):
     field_manager: str = ""
     #: Whether the write may change immutable addresses; see ``api.address_reassignment``.
     reassigns_addresses: bool = False
+    #: The UID in the body of a PUT, which is a precondition.
+    expected_uid: str = ""
     #: Bytes that the client sent.
     body_size: int = 0
     #: Whether the result of an update has to be checked against the nesting limit.

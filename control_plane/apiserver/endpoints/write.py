@@ -284,6 +284,7 @@ async def update(
         return obj
 
     body: Object | None = await read_body_object(write_options.field_validation)
+    context.expected_uid = meta.uid_of(body or {})
 
     async def admit_updated_object(old: Object | None) -> Object:
         nonlocal body

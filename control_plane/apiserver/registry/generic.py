@@ -238,6 +238,8 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 finish_hook = None
             context.guards.clear()
             was_created = existing_obj is None
+            # Before admission, which would forbid a create in a namespace that is being deleted.
+            self._check_uid(context, namespace, name, context.expected_uid, existing_obj)
             new_obj = await transform(existing_obj)
             if existing_obj is None:
                 finish_hook = await self._create_by_update(context, namespace, name, new_obj, validating)
@@ -325,11 +327,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         self, context: RequestContext, namespace: str, name: str, new: Object, validate_admission: Validating
     ) -> Finish | None:
         metadata = new.get("metadata") or {}
-        uid = metadata.get("uid")
-        if uid:
-            raise self.conflict_error(
-                name, f"Precondition failed: UID in precondition: {uid}, UID in object meta: "
-            )
+        self._check_uid(context, namespace, name, metadata.get("uid"), None)
         new["metadata"] = {key: value for key, value in metadata.items() if key != "resourceVersion"}
         self._init_system_fields(new, namespace)
         finish_hook = await self.lifecycle_hooks.begin_create(context, new) if self.lifecycle_hooks else None
@@ -343,26 +341,32 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             raise
         return finish_hook
 
-    def _storage_key(self, obj: Object, name: str) -> str:
-        return "/".join(segment for segment in (self.prefix, meta.namespace_of(obj), name) if segment)
+    def _storage_key(self, namespace: str, name: str) -> str:
+        return "/".join(segment for segment in (self.prefix, namespace, name) if segment)
 
     def _invalid_object_error(self, key: str, name: str, reason: str) -> StatusError:
         message = f"invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: {reason}"
         return self.conflict_error(name, f"StorageError: {message}")
+
+    def _check_uid(
+        self, context: RequestContext, namespace: str, name: str, uid: str | None, existing_obj: Object | None
+    ) -> None:
+        current_uid = existing_obj["metadata"].get("uid") if existing_obj else ""
+        if uid and uid != current_uid:
+            root = "" if context.dry_run else "/registry"
+            raise self._invalid_object_error(
+                f"{root}/{self._storage_key(namespace, name)}",
+                name,
+                f"Precondition failed: UID in precondition: {uid}, UID in object meta: {current_uid}",
+            )
 
     def _check_update_preconditions(
         self, context: RequestContext, name: str, new: Object, existing_obj: Object, revision: int
     ) -> None:
         """Checks an update's UID and resourceVersion against the stored object."""
         metadata = new["metadata"]
-        uid, current_uid = metadata.get("uid"), existing_obj["metadata"].get("uid")
-        if uid and uid != current_uid and context.info.verb != "patch":
-            root = "" if context.dry_run else "/registry"
-            raise self._invalid_object_error(
-                f"{root}/{self._storage_key(existing_obj, name)}",
-                name,
-                f"Precondition failed: UID in precondition: {uid}, UID in object meta: {current_uid}",
-            )
+        if context.info.verb != "patch":
+            self._check_uid(context, meta.namespace_of(existing_obj), name, metadata.get("uid"), existing_obj)
         version = metadata.get("resourceVersion")
         if version and version != "0":
             if version != str(revision):
@@ -479,7 +483,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             nonlocal deletion_fields
             if options.ignore_store_read_error:
                 raise self._invalid_object_error(
-                    f"/registry/{self._storage_key(obj, name)}",
+                    f"/registry/{self._storage_key(meta.namespace_of(obj), name)}",
                     name,
                     "unsafe deletion is not allowed because the object is decodable from storage",
                 )

@@ -37,6 +37,17 @@ def pod_deletion(api: Session) -> None:
     api.delete("pods/patient", gracePeriodSeconds=0)
 
 
+def uid_precondition_before_admission(api: Session) -> None:
+    """A client that updates what the namespace's deletion has just removed gets a conflict."""
+    spec = {"type": "ExternalName", "externalName": "a.example"}
+    api.replace("services/a", {"uid": "deleted"}, spec=spec)
+    api.delete("namespaces/NS")
+    api.wait_for("being terminated", "services", spec=spec)
+    api.replace("services/a", {"uid": "deleted"}, spec=spec)
+    api.send("PUT", "services/a?dryRun=All", {"metadata": {"name": "a", "uid": "deleted"}, "spec": spec})
+    api.replace("services/a", spec=spec)
+
+
 def namespace_deletion(api: Session) -> None:
     api.delete("namespaces/NS", preconditions={"uid": "other"})
     api.delete("namespaces/NS", preconditions={"resourceVersion": "1"})
