@@ -7,6 +7,7 @@ import getpass
 import grp
 import os
 import time
+import types
 from pathlib import Path
 from typing import Any
 
@@ -304,3 +305,12 @@ def test_each_kind_of_unit_is_seen_as_enabled_and_belongs_to_its_release(
     properties = systemd.parse_unit_properties(file.removesuffix(".service"), "UnitFileState=disabled")
     assert properties["UnitFileState"] == "enabled"
     assert releases.release_file_paths(str(tmp_path)) == [f"/etc/systemd/system/{file}"]
+
+
+@pytest.mark.parametrize("pause_after", range(1, 6))
+def test_pause_between_reading_the_clocks_does_not_move_a_units_start(monkeypatch, pause_after):
+    """With an earlier start, its files would look newer, and the unit would be restarted for nothing."""
+    seconds = iter([100] * pause_after + [102] * 10)
+    clocks = types.SimpleNamespace(time=lambda: 5000 + next(seconds), monotonic=lambda: next(seconds))
+    monkeypatch.setattr(systemd, "time", clocks)
+    assert systemd.unit_event_time({"InactiveExitTimestampMonotonic": "7000000"}, "InactiveExit") == 5007

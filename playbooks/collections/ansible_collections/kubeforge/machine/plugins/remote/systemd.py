@@ -87,7 +87,9 @@ def unit_event_time(properties: dict[str, str], event: str) -> float:
     happened.
     """
     monotonic_seconds = int(properties.get(f"{event}TimestampMonotonic") or 0) / 1e6
-    return time.time() - (time.monotonic() - monotonic_seconds) if monotonic_seconds else 0.0
+    # A busy machine can pause this process between the two clocks, which only ever lowers their difference.
+    boot_time = max(time.time() - time.monotonic() for _ in range(3))
+    return boot_time + monotonic_seconds if monotonic_seconds else 0.0
 
 
 def _journalctl(*arguments: str) -> str:
