@@ -219,8 +219,11 @@ def resume(inventory: common.InventoryOption = None) -> None:
     """Finish an interrupted move or restore if it had begun to switch, and otherwise undo it."""
     agents = _open(inventory, needs_backups=False)
     with volume_actions.working(agents, "resume"), contextlib.closing(common.create_reporter()) as view:
-        transfer.Runner(agents, view).release_leftovers()
-    common.print_lines(["No move or restore is unfinished."])
+        unreachable = transfer.Runner(agents, view).release_leftovers()
+    exception = (
+        f", except perhaps on {', '.join(unreachable)}, which cannot be reached" if unreachable else ""
+    )
+    common.print_lines([f"No move or restore is unfinished{exception}."])
 
 
 @inventories.with_inventory_options

@@ -123,12 +123,17 @@ class Runner:
             self._rebind(record)
         return record.transfer
 
-    def release_leftovers(self) -> None:
-        """Undo what is left on nodes that were down when their transfer ended. Call `settle` first."""
-        for node, disk in self._agents.inspect(self._agents.nodes).items():
+    def release_leftovers(self) -> list[str]:
+        """Undo what is left on nodes that were down when their transfer ended. Call `settle` first.
+
+        Return the nodes that cannot be reached.
+        """
+        disks = self._agents.inspect(self._agents.nodes)
+        for node, disk in disks.items():
             for volume in disk.unfinished:
                 self._agents.ask_node(node, messages.Abort(volume=volume))
                 self._reporter.note(f"The interrupted work on {volume} on {node} was undone.")
+        return sorted(set(self._agents.nodes) - disks.keys())
 
     # ---- the record
 
