@@ -116,7 +116,7 @@ def run(
         _roll_back_wave(inventory, state, wave, rollback.to, progress)
 
     # Report blockers before anything is changed.
-    arguments = ("--check", "--limit", "control_plane")
+    arguments = ("--check", "--limit", ",".join(("control_plane", *rollback.machines)))
     converge.play(
         inventory, state, progress, playbook=PLAYBOOK, log_name="rollback-check", arguments=arguments
     )

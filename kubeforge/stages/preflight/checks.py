@@ -138,7 +138,9 @@ def _errors_and_warnings(
         keeps_mtu = (is_member or is_adopted) and pod_requirements.runs_with_mtu(inventory, machine_facts)
         for text in pod_requirements.file_system_problems(inventory, machine, machine_facts):
             (notes if is_member else errors).append(f"{machine.name}: {text}")
-        for text in symlinks.find_problems(inventory, machine, machine_facts.hidden_paths):
+        for text in symlinks.find_problems(
+            inventory, machine, machine_facts.hidden_paths, machine_facts.uses_base_tree
+        ):
             (notes if is_member else errors).append(f"{machine.name}: {text}")
         for text in selinux.find_problems(machine_facts.selinux_enforcement):
             (notes if is_member else errors).append(f"{machine.name}: {text}")

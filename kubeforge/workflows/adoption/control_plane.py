@@ -15,6 +15,7 @@ from typing import Any
 from control_plane.component_base import ciphers
 from control_plane.component_base.flags import UsageError
 from kubeforge.config import component_flags, families, scheduler, software
+from kubeforge.stages.preflight import symlinks
 from kubeforge.state import local as states
 from kubeforge.workflows.adoption import keys, machines
 from kubeforge.workflows.adoption.findings import Findings
@@ -320,6 +321,11 @@ def _check_etcd_member(machine_survey: machines.Survey, findings: Findings) -> N
         if machine_survey.is_etcd_path_occupied:
             text = f"etcd's data is in {directory}, and {machines.ETCD_DATA} must become a link to it; "
             findings.blockers.add(f"{text}move away or unmount what is there now", name)
+        elif hidden := symlinks.hidden_directory_of(directory):
+            text = f"etcd's data is in {directory}, and systemd hides {hidden} from our etcd; "
+            findings.blockers.add(
+                f"{text}stop etcd, move its data, and change its --data-dir and mount", name
+            )
         else:
             findings.notes.add(
                 f"etcd's data stays in {directory}, and {machines.ETCD_DATA} links to it", name

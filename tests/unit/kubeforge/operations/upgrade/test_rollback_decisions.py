@@ -100,9 +100,11 @@ def test_rollback_checks_first_and_uncordons_last(monkeypatch):
         for wave in planned_waves:
             change(wave)
 
-    monkeypatch.setattr(rollback.converge, "play", lambda *_, log_name, **__: steps.append(log_name))
+    monkeypatch.setattr(
+        rollback.converge, "play", lambda *_, arguments, **__: steps.append(" ".join(arguments[:3]))
+    )
     monkeypatch.setattr(rollback.rollout, "run", run_waves)
     monkeypatch.setattr(rollback.draining, "uncordon_drained_nodes", lambda *_: steps.append("uncordon"))
     monkeypatch.setattr(rollback.gateway_ports, "roll_back", lambda _: steps.append("ports"))
     rollback.run(None, None, rollback.Rollback(now="2", to="1", waves=(Wave("workers", ("w1",)),)), None)
-    assert steps == ["rollback-check", "rollback-w1", "ports", "uncordon"]
+    assert steps == ["--check --limit control_plane,w1", "--limit w1 --extra-vars", "ports", "uncordon"]

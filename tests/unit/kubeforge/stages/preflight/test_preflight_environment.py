@@ -378,7 +378,11 @@ def test_search_domain_with_a_wildcard_record_is_a_warning_until_pods_get_anothe
 
 @pytest.mark.parametrize(
     ("line", "directory"),
-    [("/opt/kubeforge /home/opt/kubeforge", "/home"), ("/var/lib/etcd /var/tmp/my etcd", "/var/tmp")],
+    [
+        ("/opt/kubeforge /home/opt/kubeforge", "/home"),
+        ("/etc/kubernetes /var/home/k\nreal_path=/home /var/home", "/home"),
+        ("/var/lib/etcd /var/tmp/my etcd", "/var/tmp"),
+    ],
 )
 def test_symlink_into_a_directory_that_services_cannot_see_is_rejected(check, line, directory):
     [error], _ = check(f"real_path={line}")

@@ -292,6 +292,11 @@ def test_adoption_links_custom_etcd_data_dir_unless_default_dir_is_in_use(read_s
     assert (assessed.blockers, assessed.etcd_directories) == ([], {"cp1": "/data/etcd"})
 
 
+def test_adoption_is_blocked_if_our_etcd_could_not_see_its_data(read_static_pods):
+    (hint,) = assess(read_static_pods(etcd="--data-dir=/home/etcd")).blockers
+    assert "systemd hides /home from our etcd" in hint
+
+
 def test_adopted_extra_service_account_keys_stay_trusted_until_rotation(read_static_pods, tmp_path):
     extra_key = certificates.public_key_pem(certificates.generate_key("ecdsa-p256"))
     (tmp_path / "old.pub").write_bytes(extra_key)

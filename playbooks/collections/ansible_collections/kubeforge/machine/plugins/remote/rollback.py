@@ -159,7 +159,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     # Up to 0.6.0, an upgrade pruned them if /opt was a symlink.
     if services and not os.path.exists(f"{services}/pyvenv.cfg"):
         raise Failure(
-            f"the services of release {name} are missing in {services}, so this machine cannot return to it"
+            f"the services of release {name} are missing in {services}, so this machine cannot return "
+            "to it; stay on the current release, or remove the machine first"
         )
     if not check:
         role_records.forget_files()
