@@ -12,6 +12,8 @@ import warnings
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support import machine_python
+
 HARNESS_ERROR = 99
 LIBC = ctypes.CDLL(None, use_errno=True)
 _SET_PARENT_DEATH_SIGNAL = 1
@@ -44,6 +46,7 @@ def start(main: Callable[[], int], output: Path) -> int:
         sys.stdin, sys.stdout, sys.stderr = os.fdopen(0), os.fdopen(1, "w", 1), os.fdopen(2, "w", 1)
         gc.disable()  # The process is short-lived, and a collection would copy the parent's memory.
         warnings.simplefilter("ignore")
+        machine_python.add_missing_functions()
         sys.addaudithook(_allow_only_loopback)
         code = main()
     except BaseException:

@@ -29,9 +29,6 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from tests.interruptions import processes
 from tests.interruptions.machines import Machine
-from tests.support import machine_python
-
-machine_python.add_missing_functions()
 
 REAL = (
     *("datastore", "drift", "files", "identity", "network_plugin", "prune"),

@@ -5,30 +5,26 @@ from __future__ import annotations
 import os
 import pickle
 import subprocess
-import sys
 from pathlib import Path
 
-from tests.e2e.cluster import REPOSITORY, run
+from tests.e2e.released import install_release
 from tests.interruptions import effects
 
 COMMIT, NAME = "5f9ca18b", "0.6.0+00000000"
 """The last release without the journal, and the name that its machines report."""
-_PATHS = ("control_plane", "kubeforge", "playbooks", "roles", "templates", "tests", "pyproject.toml")
 
 
 class Installer:
-    """Unpacks the release into `directory`, where it also keeps the playbooks that it has rendered."""
+    """Installs the release with its own libraries in `directory`, which also has its rendered playbooks."""
 
     def __init__(self, directory: Path) -> None:
         self.cache, source = directory / "cache", directory / "source"
         if not self.cache.exists():
             source.mkdir(parents=True, exist_ok=True)
-            archive = directory / "source.tar"
-            run("git", "-C", REPOSITORY, "archive", f"--output={archive}", COMMIT, *_PATHS)
-            run("tar", "--extract", f"--file={archive}", f"--directory={source}")
+            install_release(COMMIT, source, "pytest")
             self.cache.mkdir()
         self._process = subprocess.Popen(
-            [sys.executable, "-P", Path(__file__).with_name("released_installer.py")],
+            [source / "venv/bin/python", "-P", Path(__file__).with_name("released_installer.py")],
             cwd=source,
             env=os.environ | {"PYTHONPATH": f"{source}:{source}/playbooks/collections"},
             stdin=subprocess.PIPE,
