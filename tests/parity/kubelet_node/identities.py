@@ -34,6 +34,10 @@ def _sign(request: Any, pki: Pki) -> str:
         now + timedelta(hours=1),
     )
     key = serialization.load_pem_private_key(pki.ca_key_file.read_bytes(), None)
+    # From Python 3.13 on, clients reject a certificate without this.
+    builder = builder.add_extension(
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False
+    )
     certificate = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
     return base64.b64encode(certificate.public_bytes(serialization.Encoding.PEM)).decode()
 
