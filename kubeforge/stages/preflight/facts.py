@@ -152,7 +152,7 @@ done
 """
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 SCRIPT += interpreter.SCRIPT + datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
-SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.SCRIPT
+SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.script()
 SCRIPT += f"""
 for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes

@@ -11,11 +11,28 @@ _ETCD, _API_SERVER = "/var/lib/etcd", "/var/lib/kube-apiserver"
 _NEEDED = (_PROGRAMS, _CONFIGURATION, _ETCD, _API_SERVER)
 _HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 """What `ProtectHome` and `PrivateTmp` hide. These can be symlinks too."""
-SCRIPT = f"""
-for path in {" ".join(_NEEDED + _HIDDEN)}; do
-  echo "real_path=$path $(realpath -m $path 2>/dev/null)"
-done
+_FOLLOW = r"""
+follow() (
+  at= rest=$1 links=0
+  while [ -n "$rest" ] && [ $links -le 40 ]; do
+    rest=${rest#/}; name=${rest%%/*}; rest=${rest#"$name"}
+    [ $links = 0 ] || echo "path_step=$1 $at"
+    case $name in ""|.) continue;; ..) at=${at%/*}; continue;; esac
+    if target=$(readlink "$at/$name" 2>/dev/null); then
+      links=$((links + 1)) rest=$target$rest
+      case $target in /*) at=;; esac
+    else
+      at=$at/$name
+    fi
+  done
+  echo "real_path=$1 $at"
+)
 """
+"""Prints each directory in which a name is looked up after the first symlink, and then the resolved path."""
+
+
+def script() -> str:
+    return f'{_FOLLOW}for path in {" ".join(_NEEDED + _HIDDEN)}; do follow "$path"; done\n'
 
 
 def hidden_directory_of(path: str, real_paths: Mapping[str, str] | None = None) -> str:
@@ -27,14 +44,16 @@ def hidden_directory_of(path: str, real_paths: Mapping[str, str] | None = None) 
 
 
 def parse(lines: Iterable[str]) -> dict[str, str]:
-    """Return the hidden directory into which each needed path leads, for those that do."""
-    real_paths = {}
+    """Return the hidden directory into or through which each needed path leads, for those that do."""
+    real_paths, steps = {}, []
     for line in lines:
-        if line.startswith("real_path="):
-            path, _, real_path = line.removeprefix("real_path=").partition(" ")
-            real_paths[path] = real_path
-    found = {path: hidden_directory_of(real_paths.get(path, ""), real_paths) for path in _NEEDED}
-    return {path: directory for path, directory in found.items() if directory}
+        key, _, value = line.partition("=")
+        path, _, step = value.partition(" ")
+        if key == "real_path":
+            real_paths[path] = step
+        if key in ("real_path", "path_step") and path in _NEEDED:
+            steps.append((path, step))
+    return {path: directory for path, step in steps if (directory := hidden_directory_of(step, real_paths))}
 
 
 def find_problems(
