@@ -176,7 +176,8 @@ class GarbageCollector:
             self._custom_informer_tasks.pop(resource).cancel()
             self._forget_resource(resource)
         started_informers = []
-        for resource in desired_resources - self._custom_informer_tasks.keys():
+        new_resources = desired_resources - self._custom_informer_tasks.keys()
+        for resource in sorted(new_resources, key=_crd_name):
             informer = Informer(self._client, resource, transform=metadata_only, clock=self._clock)
             self._add_graph_handlers(informer)
             if self._crd_informer.lister.get(_crd_name(resource)) is None:
