@@ -25,6 +25,7 @@ follow() (
       at=$at/$name
     fi
   done
+  [ $links -le 40 ] || at=$1
   echo "real_path=$1 $at"
 )
 """

@@ -1,5 +1,6 @@
 """The script that follows symlinks, in a real shell."""
 
+import shutil
 import subprocess
 
 import pytest
@@ -45,3 +46,8 @@ def test_path_that_ends_in_or_passes_through_a_hidden_directory_is_found(find_hi
 )
 def test_other_paths_pass(find_hidden, links):
     assert not find_hidden(links)
+
+
+def test_hidden_directory_that_is_a_loop_hides_nothing_else(find_hidden, tmp_path):
+    shutil.rmtree(tmp_path / "home")
+    assert not find_hidden({"home": "srv/loop", "srv/loop": "loop", "opt": "srv/opt"})
