@@ -195,6 +195,7 @@ need-opensearch: $(OPENSEARCH)
 need-tofu: $(if $(shell command -v tofu),,.cache/opentofu/bin/tofu)
 need-registry: $(if $(shell command -v docker-registry),,.cache/bin/docker-registry)
 need-cosign: $(if $(shell command -v cosign),,.cache/bin/cosign)
+need-coredns: $(if $(shell command -v coredns),,.cache/bin/coredns)
 need-minio: $(if $(shell command -v minio)$(and $(PLATFORM_SOURCES),$(wildcard $(PLATFORM_SOURCES)/bin/minio)),,.cache/bin/minio)
 
 # Installs packages from conda-forge into the directory above the target's. The second argument is the alternative.
@@ -226,6 +227,12 @@ endef
 
 .cache/bin/cosign: .cache/cosign/bin/cosign
 	mkdir -p $(@D) && ln -sf ../cosign/bin/cosign $@
+
+.cache/coredns/bin/coredns:
+	$(call from_conda_forge,coredns=1.8.4,put coredns on the PATH)
+
+.cache/bin/coredns: .cache/coredns/bin/coredns
+	mkdir -p $(@D) && ln -sf ../coredns/bin/coredns $@
 
 # The package is only unpacked, because installing it would start a registry on this computer at each boot.
 .cache/bin/docker-registry:
