@@ -91,7 +91,7 @@ class Soak(apiserver.Bench):
             connection = await self.connect()
             index = number
             due_at = time.monotonic()
-            while time.monotonic() < end:
+            while index == number or time.monotonic() < end:  # Connecting can outlast a short run.
                 name = apiserver.pod_name(index % self.options.pods)
                 if _should_recreate_pod(index):
                     path = f"{apiserver.PODS}/{name}"
