@@ -287,10 +287,12 @@ class NodeLifecycleController:
                     }
                 )
         if changed_conditions:
+            # If the kubelet has reported in the meantime, this conflicts, and the next pass decides again.
+            version = {"resourceVersion": metadata(node)["resourceVersion"]}
             await self._client.patch(
                 NODES,
                 name_of(node),
-                identity.patch_for(node, {"status": {"conditions": changed_conditions}}),
+                identity.patch_for(node, {"metadata": version, "status": {"conditions": changed_conditions}}),
                 patch_type=STRATEGIC,
                 subresource="status",
             )

@@ -149,7 +149,10 @@ class World(FakeServer):
             changed = apply_strategic_merge_patch(existing, patch, kind)
         else:
             changed = cast(Object, apply_merge_patch(existing, patch))
-        if uid_of(changed) != uid_of(existing):
+        if any(
+            changed["metadata"].get(key) != existing["metadata"].get(key)
+            for key in ("uid", "resourceVersion")
+        ):
             raise conflict(resource.resource, name)
         return self._store_or_finalize_deletion(resource, changed)
 

@@ -56,6 +56,20 @@ async def test_work_per_lost_node_does_not_grow_with_cluster_size(monkeypatch) -
         assert 200 < len(calls) < 200 * 10
 
 
+async def test_a_node_status_that_is_newer_than_the_cache_is_not_overwritten() -> None:
+    world = World(node_monitor_grace_period=40.0)
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    world.store(NODES, {"metadata": {"name": "a"}, "spec": {}, "status": ready})
+    async with world.running(lifecycle.NodeLifecycleController):
+        [key] = (key for key in world.objects if key[0] == "nodes")
+        # Reported without a watch event.
+        node = world.objects[key]
+        world.objects[key] = {**node, "metadata": {**node["metadata"], "resourceVersion": "999"}}
+        for _ in range(12):
+            await world.clock.advance(5)
+        assert lifecycle.get_condition(world.objects[key], "Ready")["status"] == "True"
+
+
 async def test_a_stalled_lease_watch_does_not_mark_a_healthy_node_as_lost() -> None:
     world = World(node_monitor_grace_period=40.0)
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}
