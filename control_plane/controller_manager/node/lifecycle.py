@@ -15,7 +15,7 @@ import msgspec
 from prometheus_client import Counter
 
 from control_plane.api import v1
-from control_plane.api.errors import StatusError
+from control_plane.api.errors import StatusError, is_conflict
 from control_plane.api.meta import (
     Object,
     format_time,
@@ -63,6 +63,7 @@ UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
 MANAGED_NO_SCHEDULE = frozenset({*CONDITION_TAINTS.values(), UNSCHEDULABLE})
 MANAGED_NO_EXECUTE = frozenset({NOT_READY, UNREACHABLE})
 _CONDITION_TYPES = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
+_CONFLICT_RETRIES = 5
 
 
 def taints_of(node: v1.Node) -> list[v1.Taint]:
@@ -196,7 +197,7 @@ class NodeLifecycleController:
             if uid_of(self._node_informer.lister.get(name_of(node)) or {}) != uid_of(node):
                 continue  # It was deleted during this pass, and a new node must not get its record.
             try:
-                await self._check_node_heartbeat(node)
+                await self._check_node_heartbeat_with_retries(node)
             except (StatusError, Unavailable) as error:
                 log.warning("node %s: %s", name_of(node), error)
         return self._options.node_monitor_period
@@ -213,6 +214,18 @@ class NodeLifecycleController:
                 {"metadata": {"name": name, "uid": self._known_node_uids[name]}}, "RemovingNode", text
             )
         self._known_node_uids = {name: uid_of(node) for name, node in nodes_by_name.items()}
+
+    async def _check_node_heartbeat_with_retries(self, node: v1.Node) -> None:
+        """Rereads the node after a conflict, so that other clients' writes cannot keep a lost node ready."""
+        for _ in range(_CONFLICT_RETRIES):
+            try:
+                await self._check_node_heartbeat(node)
+                return
+            except StatusError as error:
+                if not is_conflict(error):
+                    raise
+            node = await identity.reread(self._client, NODES, node)
+        await self._check_node_heartbeat(node)
 
     async def _check_node_heartbeat(self, node: v1.Node) -> None:
         name = name_of(node)
@@ -287,7 +300,7 @@ class NodeLifecycleController:
                     }
                 )
         if changed_conditions:
-            # If the kubelet has reported in the meantime, this conflicts, and the next pass decides again.
+            # This must not overwrite a status that the kubelet has reported in the meantime.
             version = {"resourceVersion": metadata(node)["resourceVersion"]}
             await self._client.patch(
                 NODES,

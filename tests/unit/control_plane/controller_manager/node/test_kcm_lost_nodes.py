@@ -56,18 +56,29 @@ async def test_work_per_lost_node_does_not_grow_with_cluster_size(monkeypatch) -
         assert 200 < len(calls) < 200 * 10
 
 
-async def test_a_node_status_that_is_newer_than_the_cache_is_not_overwritten() -> None:
+@pytest.mark.parametrize(
+    ("report", "expected"),
+    [
+        pytest.param({"lastHeartbeatTime": "2027-01-01T00:00:10Z"}, "True", id="written by its kubelet"),
+        pytest.param({}, "Unknown", id="written by another client"),
+    ],
+)
+async def test_a_node_that_is_newer_than_the_cache_is_judged_by_its_current_status(report, expected) -> None:
     world = World(node_monitor_grace_period=40.0)
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}
     world.store(NODES, {"metadata": {"name": "a"}, "spec": {}, "status": ready})
     async with world.running(lifecycle.NodeLifecycleController):
         [key] = (key for key in world.objects if key[0] == "nodes")
-        # Reported without a watch event.
+        # Changed without a watch event.
         node = world.objects[key]
-        world.objects[key] = {**node, "metadata": {**node["metadata"], "resourceVersion": "999"}}
+        world.objects[key] = {
+            **node,
+            "metadata": {**node["metadata"], "resourceVersion": "999"},
+            "status": {"conditions": [ready["conditions"][0] | report]},
+        }
         for _ in range(12):
             await world.clock.advance(5)
-        assert lifecycle.get_condition(world.objects[key], "Ready")["status"] == "True"
+        assert lifecycle.get_condition(world.objects[key], "Ready")["status"] == expected
 
 
 async def test_a_stalled_lease_watch_does_not_mark_a_healthy_node_as_lost() -> None:
