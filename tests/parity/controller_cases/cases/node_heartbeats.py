@@ -31,9 +31,11 @@ async def _report(case, name, ready="True"):
 async def _heartbeats(case, name, ready="True"):
     async def report():
         while True:
-            await _report(case, name, ready)
             await asyncio.sleep(0.5)
+            await _report(case, name, ready)
 
+    # A short block could cancel the task before its first report.
+    await _report(case, name, ready)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(report())
         yield
