@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+from tests.support.service_logs import only_line
 
 
 def run_validate_only(*command: str) -> subprocess.CompletedProcess[str]:
@@ -58,5 +59,5 @@ def test_validate_only_checks_controllers_that_only_leader_starts(
 )
 def test_validate_only_reports_error_in_one_line(package: str, flag: str, message: str) -> None:
     result = run_validate_only(sys.executable, "-m", f"control_plane.{package}", flag)
-    (line,) = result.stderr.splitlines()
+    line = only_line(result.stderr)
     assert result.returncode == 1 and message in line

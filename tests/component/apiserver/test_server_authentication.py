@@ -19,6 +19,7 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 
 from tests.component.apiserver.access_webhook import AccessWebhook
 from tests.component.apiserver.running_server import Launcher, RunningServer, write_key
+from tests.support.service_logs import only_line
 from tests.support.waiting import eventually
 
 WHO_AM_I = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
@@ -350,8 +351,7 @@ def test_invalid_authentication_config_gives_one_line_error_and_exit_1(
     config = write_authentication_config(tmp_path / "bad.yaml", {**defaults, **change})
     server = launch(wait=False, authentication_config=config)
     assert server.process.wait(60) == 1
-    assert said in server.log
-    assert len(server.log.strip().splitlines()) == 1
+    assert said in only_line(server.log)
 
 
 def test_token_webhook_authenticates_and_responses_are_cached(

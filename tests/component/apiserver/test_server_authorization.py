@@ -12,6 +12,7 @@ import yaml
 
 from tests.component.apiserver.access_webhook import AccessWebhook
 from tests.component.apiserver.running_server import Launcher, RunningServer
+from tests.support.service_logs import only_line
 from tests.support.waiting import eventually
 
 SAR = "/apis/authorization.k8s.io/v1/subjectaccessreviews"
@@ -200,8 +201,7 @@ def test_invalid_authorization_config_gives_one_line_error_and_exit_1(
     config = write_authorization_config(tmp_path / "bad.yaml", *authorizers)
     server = launch(wait=False, authorization_mode=None, authorization_config=config)
     assert server.process.wait(60) == 1
-    assert said in server.log
-    assert len(server.log.strip().splitlines()) == 1
+    assert said in only_line(server.log)
 
 
 def node_access_review(**resource: Any) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from tests.component.apiserver.running_server import (
     wait_ready,
 )
 from tests.component.conftest import Etcd
+from tests.support.service_logs import only_line
 
 
 @pytest.mark.parametrize(
@@ -53,9 +54,9 @@ def test_invalid_flag_gives_one_line_error(launcher: Launcher, flag: str, messag
         text=True,
         timeout=30,
     )
-    lines = [line for line in result.stderr.splitlines() if line]
+    line = only_line(result.stderr)
     assert result.returncode == 1
-    assert len(lines) == 1 and lines[0].startswith("Error: ") and message in lines[0], result.stderr
+    assert line.startswith("Error: ") and message in line
 
 
 def test_plain_http_request_gets_400(apiserver: RunningServer) -> None:

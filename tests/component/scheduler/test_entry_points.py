@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from packaging import requirements
 
+from tests.support.service_logs import only_line
+
 pytestmark = pytest.mark.real_start
 
 _ROOT = Path(__file__).parents[3]
@@ -41,7 +43,7 @@ def test_bad_flag_or_file_gives_one_line_error_and_exit_code_1(module: str, tmp_
     for arguments, expected in cases.items():
         result = run(module, *NEEDED.get(module, []), *arguments)
         assert result.returncode == 1, result
-        (line,) = result.stderr.splitlines()
+        line = only_line(result.stderr)
         assert line.startswith("Error: ") and expected in line
 
 
@@ -49,7 +51,7 @@ def test_bad_flag_or_file_gives_one_line_error_and_exit_code_1(module: str, tmp_
 def test_unreadable_config_file_error_names_its_path(module: str) -> None:
     result = run(module, "--config=/does/not/exist.yaml")
     assert (result.returncode, result.stdout) == (1, "")
-    (line,) = result.stderr.splitlines()
+    line = only_line(result.stderr)
     assert "/does/not/exist.yaml" in line
 
 
@@ -89,5 +91,5 @@ def test_service_on_admin_host_starts_or_reports_missing_library(program: str) -
         assert result.stdout and not result.stderr
         return
     assert result.returncode == 1
-    (line,) = result.stderr.splitlines()
+    line = only_line(result.stderr)
     assert line.startswith(f"Error: {program} runs on a cluster's machines") and "'.[node]'" in line

@@ -16,6 +16,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Authority, Launcher, RunningServer
 from tests.component.conftest import Etcd
+from tests.support.service_logs import only_line
 from tests.support.waiting import eventually
 
 _PROGRAM = Path(__file__).with_name("metrics_api.py")
@@ -703,8 +704,7 @@ def test_invalid_front_proxy_certificate_gives_one_line_error(launch: Launcher, 
         proxy_client_key_file=str(tmp_path / "x.crt"),
     )
     assert server.process.wait(60) == 1
-    assert server.log.count("\n") == 1
-    assert "client certificate" in server.log
+    assert "client certificate" in only_line(server.log)
 
 
 def test_backend_that_failed_its_first_probe_is_probed_again_before_the_resync(

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.component.apiserver.running_server import Launcher, RunningServer, pod
+from tests.support.service_logs import only_line
 
 _POLICY = """
 apiVersion: audit.k8s.io/v1
@@ -286,4 +287,4 @@ def test_invalid_audit_config_fails_startup_with_one_line(
     path.write_text(f"apiVersion: audit.k8s.io/v1\nkind: Policy\n{policy}\n")
     server = launch(wait=False, audit_policy_file=str(path), audit_log_path=str(tmp_path / "a.log"), **flags)
     assert server.process.wait(60) == 1
-    assert message in server.log and server.log.count("\n") == 1
+    assert message in only_line(server.log)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.component.apiserver.running_server import QUICK_TLS_RELOAD, Authority, Launcher, RunningServer, pod
+from tests.support.service_logs import only_line
 
 
 def _start_stalled_create(
@@ -198,7 +199,7 @@ def test_unsupported_flags_fail_startup_with_flag_name(
 ) -> None:
     server = launch(wait=False, **flags)
     assert server.process.wait(60) == 1
-    assert message in server.log and server.log.count("\n") == 1, server.log
+    assert message in only_line(server.log)
 
 
 def test_runtime_config_disables_group_versions_and_resources(launch: Launcher) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Launcher
 from tests.component.span_collector import Collector, running_collector
+from tests.support.service_logs import only_line
 
 pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
 
@@ -57,4 +58,4 @@ def test_invalid_tracing_config_fails_startup(launch: Launcher, tmp_path: Path) 
     )
     server = launch(wait=False, tracing_config_file=str(path))
     assert server.process.wait(60) == 1
-    assert "at most one million" in server.log and server.log.count("\n") == 1
+    assert "at most one million" in only_line(server.log)

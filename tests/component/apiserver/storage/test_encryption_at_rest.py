@@ -29,6 +29,7 @@ from tests.component.apiserver.storage.encryption_config import (
     write_config,
 )
 from tests.component.conftest import Etcd
+from tests.support.service_logs import only_line
 from tests.support.waiting import eventually
 
 
@@ -239,8 +240,7 @@ def test_invalid_encryption_config_exits_1_with_one_line_error(
     path.write_text(head + text)
     server = launch(wait=False, encryption_provider_config=str(path))
     assert server.process.wait(60) == 1
-    assert said in server.log
-    assert len(server.log.strip().splitlines()) == 1
+    assert said in only_line(server.log)
 
 
 class KmsPlugin:

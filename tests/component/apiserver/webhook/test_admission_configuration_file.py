@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.component.apiserver.running_server import Launcher
+from tests.support.service_logs import only_line
 
 _HEAD = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\n"
 _WEBHOOK = (
@@ -61,5 +62,4 @@ def test_invalid_admission_config_file_fails_startup_with_one_line(
         path.write_text(content)
     server = launch(wait=False, admission_control_config_file=str(path))
     assert server.process.wait(60) == 1
-    assert message in server.log
-    assert server.log.count("\n") == 1
+    assert message in only_line(server.log)

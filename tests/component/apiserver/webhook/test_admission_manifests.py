@@ -11,6 +11,7 @@ import pytest
 
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.webhook.conftest import WebhookServer, config_map
+from tests.support.service_logs import only_line
 from tests.support.waiting import eventually
 
 _GROUP = "admissionregistration.k8s.io/v1"
@@ -239,5 +240,4 @@ def test_invalid_static_admission_manifests_fail_startup(
     path = write_admission_config(tmp_path, ValidatingAdmissionPolicy=folder)
     server = launch(wait=False, admission_control_config_file=path)
     assert server.process.wait(60) == 1
-    assert message in server.log
-    assert server.log.count("\n") == 1
+    assert message in only_line(server.log)
