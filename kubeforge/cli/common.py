@@ -14,11 +14,11 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
-from kubeforge import errors, progress
+from kubeforge import data_loss, errors, progress
 from kubeforge.cli import error_reporting, inventories, live, output, sudo_user
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
@@ -33,6 +33,7 @@ from kubeforge.cli.signals import interrupt_on_signals
 
 InventoryOption = model.Sources | None
 """The type of a command's `inventory` argument. `inventories` adds the options that fill it."""
+AllowDataLossOption = Annotated[bool, typer.Option(data_loss.FLAG, help=data_loss.FLAG_HELP)]
 
 
 def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.ClusterState]:

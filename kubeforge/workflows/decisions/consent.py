@@ -10,7 +10,9 @@ import msgspec
 
 from kubeforge import errors
 
-Permission = Literal["removals", "risks", "pod_restarts", "continuation", "downtime", "empty_datastore"]
+Permission = Literal[
+    "removals", "risks", "pod_restarts", "continuation", "downtime", "data_loss", "empty_datastore"
+]
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -36,6 +38,7 @@ class Consent(msgspec.Struct, frozen=True, kw_only=True):
     pod_restarts: bool = False
     continuation: bool = False
     downtime: bool = False
+    data_loss: bool = False
     empty_datastore: bool = False
     confirmed: frozenset[str] = frozenset()
 
