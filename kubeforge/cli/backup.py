@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from control_plane.lib.datastore_files import retention
+from control_plane.lib.datastore_files import keys, retention
 from control_plane.lib.s3 import bucket
 from kubeforge import api_session, errors
 from kubeforge.cli import common, signals, volume_actions
@@ -48,6 +48,15 @@ def open_backup_locally(name: str, inventory: common.InventoryOption) -> Iterato
         yield file
 
 
+def _cluster_keys(inventory: common.InventoryOption) -> keys.Keys | None:
+    """Return the current and retired keys of the inventory's cluster. A local file needs neither."""
+    try:
+        content = encryption_keys.read_with_retired(common.open_cluster(inventory)[1])
+    except errors.ConfigError:
+        return None
+    return restore_preparation.parse_keys(content) if content else None
+
+
 def _verify_backup(name: str, inventory: common.InventoryOption) -> None:
     """Check a backup and print a summary of its contents.
 
@@ -59,7 +68,7 @@ def _verify_backup(name: str, inventory: common.InventoryOption) -> None:
         open_backup_locally(name, inventory) as file,
         restore_preparation.open_backup(file, name) as opened_backup,
     ):
-        for line in check.describe_backup(opened_backup):
+        for line in check.describe_backup(opened_backup, _cluster_keys(inventory)):
             common.console.print(f"{line}.", markup=False, soft_wrap=True)
 
 

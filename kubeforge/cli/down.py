@@ -11,7 +11,7 @@ import typer
 from control_plane.lib.datastore_files import archive
 from kubeforge import errors
 from kubeforge.cli import common, output
-from kubeforge.config import node_storage
+from kubeforge.config import backups, node_storage
 from kubeforge.inventory import clouds, hybrid, model
 from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
 from kubeforge.operations.backup import stage as datastore
@@ -20,7 +20,6 @@ from kubeforge.operations.migration import network_plugin
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
 from kubeforge.stages.converge import ansible
-from kubeforge.stages.converge import backups as scheduled
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import ownership
 from kubeforge.stages.preflight import stage as preflight
@@ -149,7 +148,8 @@ def _needs_encryption_key(
     return bool(
         snapshot_machines
         or keyless_backups.manual_backups(state)
-        or scheduled.backups_lack_encryption_keys(inventory.settings, state)
+        # Older backups there may lack their keys, even if the newest ones have them.
+        or inventory.settings.backup.target != backups.DEFAULT_DIRECTORY
     )
 
 

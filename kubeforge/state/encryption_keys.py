@@ -1,4 +1,7 @@
-"""Finds the encryption-at-rest keys in the state directory: KubeForge's own, and an adopted cluster's."""
+"""Finds the encryption-at-rest keys in the state directory: KubeForge's own, and an adopted cluster's.
+
+A key that a rotation takes from the API servers is retired, never deleted, because backups may need it.
+"""
 
 from __future__ import annotations
 
@@ -44,10 +47,30 @@ def merge(configurations: Iterable[bytes]) -> bytes:
     if len(contents) < 2:
         return b"".join(contents)
     rules = [rule for content in contents for rule in (parse(content) or {}).get("resources") or ()]
-    merged = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": _KINDS[0], "resources": rules}
+    unique_rules = [rule for index, rule in enumerate(rules) if rule not in rules[:index]]
+    merged = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": _KINDS[0], "resources": unique_rules}
     return yaml.safe_dump(merged, sort_keys=False).encode()
 
 
 def read(state: states.ClusterState) -> bytes:
-    """Return one configuration with all of the state's keys, or nothing if it has none."""
+    """Return one configuration with the keys that are in use, or nothing if there are none."""
     return merge(path.read_bytes() for path in files(state))
+
+
+def retired_file(state: states.ClusterState) -> Path:
+    return state.pki_dir / "encryption-retired.yaml"
+
+
+def read_retired(state: states.ClusterState) -> bytes:
+    """Return one configuration with the retired keys, or nothing if there are none."""
+    return retired_file(state).read_bytes() if retired_file(state).exists() else b""
+
+
+def read_with_retired(state: states.ClusterState) -> bytes:
+    """Return one configuration that decrypts any backup of the cluster, and encrypts as the cluster does."""
+    return merge((read(state), read_retired(state)))
+
+
+def retire(state: states.ClusterState, configuration: bytes) -> None:
+    """Keep the keys of a configuration, before they are removed from the one that is in use."""
+    states.write_atomic(retired_file(state), merge((read_retired(state), configuration)))

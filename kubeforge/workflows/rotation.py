@@ -17,7 +17,7 @@ from control_plane.lib.tls import certificates
 from kubeforge import api_session, errors, progress, waiting
 from kubeforge.inventory import applied, members, model
 from kubeforge.operations import credential_renewal, users
-from kubeforge.operations.backup import key_checks, keyless_backups
+from kubeforge.operations.backup import key_checks
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.pki import adopted_encryption, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
@@ -118,8 +118,6 @@ def run(context: pipeline.Context, planned: Plan) -> list[str]:
     view.note("3 of 3: removing the old keys")
     for rotation in rotations:
         rotation.remove_old_key()
-    if planned.key_rotation:
-        keyless_backups.clear_ledger(state)
     pipeline.run(context, inventory, pending_edits.role_stages("verify"))
     _distrust_removed_cas(inventory, state, rotations)
     applied.amend(state, inventory)
@@ -273,10 +271,7 @@ def _renew_dependents_of_rotation(
     else:
         count = api_session.run(state, credential_renewal.rewrite_secrets)
         objects = f"{count} Secrets"
-    return (
-        f"{objects} were re-encrypted with a new key. Make a new backup, because older ones "
-        "that were made without a passphrase lack their key."
-    )
+    return f"{objects} were re-encrypted with a new key. The old one is kept for restoring older backups."
 
 
 def _distrust_removed_cas(

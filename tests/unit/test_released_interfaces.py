@@ -314,7 +314,7 @@ def test_compatibility_tables_are_frozen():
         + sum(len(renamed.names(module)) for module in renamed.NAMES.modules()),
         "parameters": sum(len(renamed.parameters(module)) for module in renamed.PARAMETERS.modules()),
     }
-    assert rows == {"modules": 404, "moved or renamed names": 6794, "parameters": 595}
+    assert rows == {"modules": 404, "moved or renamed names": 6791, "parameters": 595}
 
 
 def test_code_that_mypy_does_not_check_uses_no_old_name():

@@ -8,6 +8,7 @@ Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 from __future__ import annotations
 
 import base64
+import copy
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
@@ -65,6 +66,12 @@ class Keys:
                     self._prefixed_ciphers.append((f"k8s:enc:{name}:v1:{key['name']}:".encode(), cipher))
         for resource in rule["resources"]:
             self._write_cipher_index.setdefault(resource, first_index)
+
+    def also_reading(self, other: Keys) -> Keys:
+        """Returns keys that encrypt as these do, and also decrypt what ``other`` can."""
+        combined = copy.copy(self)
+        combined._prefixed_ciphers = [*self._prefixed_ciphers, *other._prefixed_ciphers]
+        return combined
 
     def decrypt(self, key: str, value: bytes) -> bytes | None:
         """Decrypts a value, or returns None. All matching keys are tried, as clusters reuse key names."""

@@ -18,8 +18,10 @@ _BINDINGS = "/registry/clusterrolebindings/"
 _LEASES = "/registry/leases/"
 
 
-def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
-    """Yield a human-readable summary.
+def describe_backup(
+    backup: restore_preparation.Contents, cluster_keys: keys.Keys | None = None
+) -> Iterator[str]:
+    """Yield a human-readable summary. `cluster_keys` are those of the state directory, if there is one.
 
     Raises: contents.InvalidBackup or errors.StateError if the backup's keys do not decrypt its Secrets.
     """
@@ -41,7 +43,7 @@ def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
         count += 1
         encrypted_count += value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
     yield f"{count} objects from the datastore {entries.datastore_kind(backup.backup.data)}"
-    yield _describe_encryption(backup, encrypted_count)
+    yield _describe_encryption(backup, encrypted_count, cluster_keys)
 
 
 def _is_uninstalled(backup: restore_preparation.Contents) -> bool:
@@ -78,12 +80,20 @@ def _manifest_from_snapshot(backup: restore_preparation.Contents) -> archive.Man
     return archive.Manifest(cluster=name, time=max(renew_times, default="").partition(".")[0])
 
 
-def _describe_encryption(backup: restore_preparation.Contents, encrypted_count: int) -> str:
+def _describe_encryption(
+    backup: restore_preparation.Contents, encrypted_count: int, cluster_keys: keys.Keys | None = None
+) -> str:
     if not encrypted_count:
         return "Nothing in it is encrypted"
     if not backup.backup.keys:
         message = f"{encrypted_count} objects are encrypted, and the backup does not contain their keys"
-        return f"{message}; keep the cluster's state directory too"
+        if cluster_keys is None:
+            return f"{message}; keep the cluster's state directory too"
+        if missing := cluster_keys.undecryptable(backup.found):
+            return f"{message}. The keys in this state directory do not decrypt {len(missing)} of them"
+        if any(value.startswith(keys.KMS_PREFIX) for _, value in backup.found):
+            return f"{message}. They need the cluster's KMS plugin and the state directory, so keep both"
+        return f"{message}. They can be decrypted with the keys in the state directory, so keep that too"
     if not encryption.read_passphrase():
         return (
             f"{encrypted_count} objects are encrypted, and the backup contains their keys, protected by a "

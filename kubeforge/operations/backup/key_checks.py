@@ -8,11 +8,12 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from control_plane.lib.datastore_files import archive, keys
+from control_plane.lib.datastore_files import archive
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.backup import locations, restore_preparation
 from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.backup.restore_preparation import parse_keys
 from kubeforge.ssh import client as ssh
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
@@ -26,13 +27,13 @@ def custom_configuration_path(inventory: model.Inventory) -> str:
 
 
 def collect_keys(inventory: model.Inventory, state: states.ClusterState) -> bytes:
-    """Return the state's keys, and those of a custom configuration on the machines that can be reached."""
+    """Return the state's keys, retired ones too, and those of a custom configuration on the machines."""
     contents = [encryption_keys.read(state)]
     if path := custom_configuration_path(inventory):
         for machine in inventory.control_plane:
             with contextlib.suppress(ssh.Unreachable), ssh.connect(machine, state.known_hosts) as client:
                 contents.append(ssh.run_as_root(client, machine, f"cat -- {shlex.quote(path)}").encode())
-    return encryption_keys.merge(contents)
+    return encryption_keys.merge([*contents, encryption_keys.read_retired(state)])
 
 
 def final_snapshot_path(inventory: model.Inventory) -> str:
@@ -66,7 +67,7 @@ def check_final_snapshot(
         locations.open_local_backup(name, inventory, state) as file,
         restore_preparation.open_backup(file, name) as snapshot,
     ):
-        if unreadable := _parse_keys(kept).undecryptable(snapshot.found):
+        if unreadable := parse_keys(kept).undecryptable(snapshot.found):
             raise errors.StateError(
                 f"the keys that would be kept do not decrypt {_describe(unreadable)} in {name}"
             )
@@ -97,21 +98,14 @@ def check_old_keys_are_unused(
         file = Path(directory, "backup.tar")
         datastore.save(inventory, state, file, progress)
         with restore_preparation.open_backup(file, "the snapshot") as snapshot:
-            unreadable = set(_parse_keys(kept.encode()).undecryptable(snapshot.found))
+            unreadable = set(parse_keys(kept.encode()).undecryptable(snapshot.found))
             if unreadable:
-                unreadable -= set(_parse_keys(encryption_keys.read(state)).undecryptable(snapshot.found))
+                unreadable -= set(parse_keys(encryption_keys.read(state)).undecryptable(snapshot.found))
     if unreadable:
         raise errors.StateError(
             f"the old encryption key is still needed for {_describe(sorted(unreadable))}",
             hint="all keys were kept; update or delete those objects, and run the same command again",
         )
-
-
-def _parse_keys(content: bytes) -> keys.Keys:
-    try:
-        return keys.Keys(content.decode())
-    except ValueError as error:
-        raise errors.StateError(f"the encryption configuration cannot be read: {error}") from error
 
 
 def _describe(names: Sequence[str]) -> str:

@@ -1,7 +1,6 @@
-"""Tracks the backups that depend on the cluster's current encryption key.
+"""Tracks the backups that depend on the keys in the state directory, so that `down` keeps those keys.
 
-A backup that was made without a passphrase does not contain the key of its Secrets. Commands that discard
-the key use this module to name those backups first, or to keep the key for them.
+A backup that was made without a passphrase does not contain the key of its Secrets.
 """
 
 from __future__ import annotations
@@ -10,11 +9,7 @@ import datetime
 import json
 from pathlib import Path
 
-from control_plane.lib.datastore_files import archive
 from kubeforge import errors
-from kubeforge.inventory import model
-from kubeforge.operations.backup import locations
-from kubeforge.stages.converge import backups as scheduled
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
 
@@ -29,11 +24,6 @@ def record_backup(state: states.ClusterState, backup: Path) -> None:
     states.write_atomic(
         _ledger_path(state), "".join(f"{json.dumps(name)}\n" for name in dict.fromkeys(names))
     )
-
-
-def clear_ledger(state: states.ClusterState) -> None:
-    """Forget the noted backups, once their key is gone."""
-    _ledger_path(state).unlink(missing_ok=True)
 
 
 def _read_ledger(state: states.ClusterState) -> list[str]:
@@ -53,29 +43,11 @@ def manual_backups(state: states.ClusterState) -> list[str]:
     return _read_ledger(state) if encryption_keys.files(state) else []
 
 
-def all_dependent_backups(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
-    """Return all known backups that need the current key: manual, scheduled, and those made by upgrades."""
-    if not encryption_keys.files(state):
-        return []
-    names = manual_backups(state)
-    names += [str(path) for path in sorted(state.backups_dir.glob("*")) if not archive.has_keys(path)]
-    if scheduled.backups_lack_encryption_keys(inventory.settings, state):
-        try:
-            scheduled_names, problems = locations.list_backups(inventory, state)
-        except errors.KubeforgeError as error:
-            scheduled_names, problems = [], [error.message]
-        names += [
-            *scheduled_names,
-            *(f"scheduled backups that could not be listed ({problem})" for problem in problems),
-        ]
-    return list(dict.fromkeys(names))
-
-
 def save_encryption_key_copy(
     state: states.ClusterState, now: datetime.datetime, content: bytes = b""
 ) -> Path:
     """Copy `content`, or else the state's keys, next to the state directory, to outlive the cluster."""
-    content = content or encryption_keys.read(state)
+    content = content or encryption_keys.read_with_retired(state)
     for existing_file in state.root.parent.glob(f"{state.root.name}.encryption-*.yaml"):
         if existing_file.read_bytes() == content:
             return existing_file

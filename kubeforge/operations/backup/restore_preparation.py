@@ -80,6 +80,14 @@ def verify_backup(file: Path, name: str) -> None:
             )
 
 
+def parse_keys(content: bytes) -> keys.Keys:
+    """Raises: errors.StateError unless `content` is an EncryptionConfiguration, or empty."""
+    try:
+        return keys.Keys(content.decode())
+    except ValueError as error:
+        raise errors.StateError(f"the encryption configuration cannot be read: {error}") from error
+
+
 def _service_ranges(inventory: model.Inventory) -> restored_services.Ranges | None:
     settings, migration = inventory.settings, inventory.migration
     if "service-cluster-ip-range" in settings.component_flags.get("kube-apiserver", {}):
@@ -199,8 +207,11 @@ def _adapt(
         network=_network(inventory),
         is_migrating=inventory.migration is not None,
     )
+    old_keys = given or NO_KEYS
+    if not (keeps_old_keys or managed_keys.writes_with_kms):
+        old_keys = old_keys.also_reading(parse_keys(encryption_keys.read_with_retired(state)))
     try:
-        adaptation = restored_objects.adapt_backup(contents.found, target, given or NO_KEYS)
+        adaptation = restored_objects.adapt_backup(contents.found, target, old_keys)
         if adaptation.unreadable and not given and contents.backup.keys and not managed_keys.writes_with_kms:
             adaptation = restored_objects.adapt_backup(contents.found, target, contents.keys())
     except entries.Damaged as error:
@@ -236,7 +247,8 @@ def _adapt(
         raise InvalidBackup(
             f"{len(adaptation.unreadable)} objects in {contents.file} need keys that {key_file} lacks, and "
             "restore cannot encrypt them with its KMS plugin",
-            hint="add the old providers to that file after the KMS plugin, and run kubeforge up first",
+            hint="add the old providers to that file after the KMS plugin, and run kubeforge up first; the "
+            f"keys from before a rotation are in {encryption_keys.retired_file(state)}",
         )
     raise InvalidBackup(
         (
@@ -244,7 +256,7 @@ def _adapt(
             "backup lacks their keys"
         ),
         hint=(
-            "pass the old cluster's pki/encryption.yaml with --keys, or omit the objects with "
-            "--without-unreadable"
+            "pass the old cluster's pki/encryption.yaml or pki/encryption-retired.yaml with --keys, or omit "
+            "the objects with --without-unreadable"
         ),
     )

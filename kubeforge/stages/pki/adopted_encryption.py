@@ -34,7 +34,7 @@ class AdoptedKeyRotation:
     """Rotates the keys in the file at `path`. The new keys' name is recorded until the old ones are gone."""
 
     def __init__(self, state: states.ClusterState, path: Path) -> None:
-        self._path = path
+        self._state, self._path = state, path
         self._name_path = state.pki_dir / _NEXT_KEY_NAME_FILE
 
     def resources(self) -> list[str]:
@@ -74,7 +74,10 @@ class AdoptedKeyRotation:
 
     def remove_old_key(self) -> None:
         if self._name_path.exists():
-            states.write_atomic(self._path, self.kept_configuration())
+            content, kept = self._path.read_bytes(), self.kept_configuration().encode()
+            if content != kept:
+                encryption_keys.retire(self._state, content)
+            states.write_atomic(self._path, kept)
             self._name_path.unlink()
 
     def _read(self) -> dict[str, Any]:

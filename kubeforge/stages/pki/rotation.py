@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.stages.pki import desired_certificates, encryption
-from kubeforge.state import journal
+from kubeforge.state import encryption_keys, journal
 from kubeforge.state import local as states
 
 SERVICE_ACCOUNT_KEY = "sa.key"
@@ -60,6 +60,7 @@ class EncryptionKeyRotation:
     """Rotates the encryption-at-rest key. While there are two, the first encrypts."""
 
     def __init__(self, state: states.ClusterState) -> None:
+        self._state = state
         self._key_path = state.pki_dir / encryption.KEY_PATH
         self._marker_path = state.pki_dir / journal.ENCRYPTION_MARKER_FILE
 
@@ -98,7 +99,10 @@ class EncryptionKeyRotation:
         return encryption.render(self.load_keys()[:1], "none")
 
     def remove_old_key(self) -> None:
-        self._write_keys(self.load_keys()[:1])
+        new_key, *old_keys = self.load_keys()
+        if old_keys:
+            encryption_keys.retire(self._state, encryption.render(old_keys, "none").encode())
+        self._write_keys((new_key,))
         self._marker_path.unlink(missing_ok=True)
 
     def _write_keys(self, keys: tuple[encryption.Key, ...]) -> None:

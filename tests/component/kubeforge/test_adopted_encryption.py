@@ -33,6 +33,7 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
+from kubeforge.state.remote import archive as shared_state
 from kubeforge.workflows import pipeline
 from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
@@ -217,6 +218,21 @@ def test_rotation_replaces_every_adopted_key_and_keeps_objects_readable(adopt, t
     assert [cluster.server.admin.get(f"{path}/mine").status for path in OBJECTS] == [200, 200]
     service["metadata"]["name"] = "later"
     assert cluster.server.admin.post("/api/v1/namespaces/default/services", service).status == 201
+
+
+def test_backup_from_before_rotations_is_verified_restored_and_outlives_down(adopt, tmp_path, capsys):
+    cluster, file, secret = adopt(TWO_RULES), tmp_path / "b.tar", "/registry/secrets/default/mine"
+    datastore.save(cluster.inventory, cluster.state, file, lambda *_: None)
+    assert cluster.run("rotate", "encryption") == cluster.run("rotate", "encryption") == 0
+    assert "pki/encryption-retired.yaml" in shared_state.read_files(cluster.state, sealed=False)
+    assert main.run(["backup", "--verify", str(file), "-i", str(cluster.inventory.path)]) == 0
+    assert "can be decrypted with the keys in the state directory" in capsys.readouterr().out
+    with restore_preparation.open_backup(file) as backup:
+        changes = restore_preparation.plan_adaptation(backup, cluster.inventory, cluster.state).changes
+        assert keys.Keys(cluster.keys.read_text()).decrypt(secret, changes[secret])
+        assert cluster.run("down") == 0
+        (kept,) = cluster.state.root.parent.glob("shop.encryption-*.yaml")
+        assert keys.Keys(kept.read_text()).undecryptable(backup.found) == []
 
 
 def test_rotation_keeps_the_old_key_while_an_object_needs_it(adopt, monkeypatch, capsys):

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kubeforge.cli import common, down, main, rotate
+from kubeforge.cli import common, down, main
 from kubeforge.inventory import load
-from kubeforge.operations.backup import keyless_backups, restore_preparation
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.membership import lost_volumes
 from kubeforge.stages.builtin_objects import volume_losses
@@ -49,15 +49,6 @@ def test_down_keeps_encryption_key_of_saved_snapshot(cluster, monkeypatch, capsy
     assert (key.read_text(), key.stat().st_mode & 0o777) == ("content of encryption.yaml", 0o600)
     assert f"--keys {key}" in capsys.readouterr().out
     assert not state.exists()
-
-
-def test_key_rotation_lists_backups_that_need_old_key(cluster, tmp_path, capsys):
-    inventory, state = cluster
-    keyless_backups.record_backup(state, tmp_path / "monday.tar")
-    states.write_atomic(state.backups_dir / "before-upgrade-1.db", "a backup without keys")
-    rotate._confirm_unreadable_backups(inventory, state, yes=True)
-    printed = capsys.readouterr().out
-    assert "monday.tar" in printed and "before-upgrade-1.db" in printed and "unreadable" in printed
 
 
 def test_up_warns_about_local_volumes_lost_with_replaced_machine(cluster, monkeypatch):

@@ -11,12 +11,14 @@ import yaml
 from cryptography import x509
 from cryptography.x509 import verification
 
+from control_plane.lib.datastore_files import keys as at_rest
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.inventory import load, model
-from kubeforge.stages.pki import custom_ca, desired_certificates, rotation, stage
+from kubeforge.stages.pki import custom_ca, desired_certificates, encryption, rotation, stage
 from kubeforge.stages.preflight import facts, kubelet_certificates
+from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -282,3 +284,23 @@ def test_custom_ca_is_validated_before_rotation(
         return
     with pytest.raises(errors.ConfigError, match=why):
         read_custom_ca()
+
+
+def test_retired_encryption_keys_decrypt_older_values_but_never_reach_the_api_servers(tmp_path):
+    state, name = states.ClusterState(tmp_path), "/registry/secrets/default/a"
+    states.write_atomic(state.pki_dir / encryption.KEY_PATH, encryption.write([encryption.generate_key()]))
+    ring, values = rotation.EncryptionKeyRotation(state), []
+
+    def current_keys():
+        return at_rest.Keys(encryption.render(ring.load_keys(), "secretbox"))
+
+    for _ in range(3):
+        values.append((name, current_keys().encrypt(name, b"{}")))
+        ring.begin_rotation()
+        ring.activate_new_key()
+        ring.remove_old_key()
+        retired = encryption_keys.read_retired(state)
+        ring.remove_old_key()
+        assert encryption_keys.read_retired(state) == retired
+    assert at_rest.Keys(retired.decode()).undecryptable(values) == []
+    assert len(current_keys().undecryptable(values)) == 3
