@@ -13,6 +13,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.volumes import agents as agent_calls
 from kubeforge.operations.volumes import (
     copies,
+    holdings,
     listing,
     observation,
     planning,
@@ -27,8 +28,14 @@ _MAX_ROUNDS = 3
 
 
 def read_volumes(inventory: model.Inventory, state: states.ClusterState) -> list[listing.Volume]:
+    """Return the volumes without asking the target for their copies."""
+    objects, unknown = read_objects(inventory, state), holdings.Holdings(is_unknown=True)
+    return listing.describe(objects.pvs, objects.pvcs, inventory.settings, common.now(), unknown)
+
+
+def read_objects(inventory: model.Inventory, state: states.ClusterState) -> listing.Objects:
     return api_session.run(
-        state, lambda api: listing.read(api, inventory.settings, common.now()), doing="listing the volumes"
+        state, lambda api: listing.read_objects(api, inventory.settings), doing="listing the volumes"
     )
 
 

@@ -59,7 +59,10 @@ def show(inventory: common.InventoryOption = None, form: output.Option = output.
     """List the local volumes with their node, size, last copy and directory."""
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
-    volumes = volume_actions.read_volumes(cluster_inventory, state)
+    objects = volume_actions.read_objects(cluster_inventory, state)
+    found = listing.with_copies(cluster_inventory, state, objects, common.now())
+    volumes = found.volumes
+    common.print_warnings(found.warnings)
     unused = volume_actions.find_unused_directories(
         cluster_inventory, state, [machine.name for machine in cluster_inventory.cluster]
     )
@@ -69,7 +72,8 @@ def show(inventory: common.InventoryOption = None, form: output.Option = output.
         return
     rows = []
     for volume in volumes:
-        last_copy = str(volume.last_copy or ("off" if volume.backup == "off" else "none yet"))
+        absence = "off" if volume.backup == "off" else "none" if volume.problem else "none yet"
+        last_copy = str(volume.last_copy or absence)
         rows.append((volume.pvc or "-", volume.phase, volume.node, volume.size, last_copy, volume.directory))
     _print_table(
         ("PVC", "STATUS", "NODE", "SIZE", "LAST COPY", "DIRECTORY"), rows, "The cluster has no local volumes."

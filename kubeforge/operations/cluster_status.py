@@ -54,7 +54,7 @@ class ApiStatus(msgspec.Struct, frozen=True):
     stranded: stranded_pods.StrandedPods = stranded_pods.StrandedPods()
     warnings: tuple[str, ...] = ()
     expectations: features.Expectations = features.Expectations()
-    volumes: tuple[volume_listing.Volume, ...] = ()
+    volumes: volume_listing.Objects = volume_listing.Objects()
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,6 +74,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[str, ...] = ()
     services: dict[str, service_health.Report] = {}
     unfinished: tuple[journal.Entry, ...] = ()
+    volumes: tuple[volume_listing.Volume, ...] = ()
 
     @property
     def nodes(self) -> dict[str, verify.NodeInfo]:
@@ -147,6 +148,9 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         problems += api.stranded.problems
         problems += (str(finding) for finding in findings if not finding.is_warning)
         problems += _csi_driver_problems(inventory, api)
+    running, down = _as_applied(inventory, state), statuses.keys() - reachable_names
+    copies = volume_listing.with_copies(running, state, api.volumes, now, down)
+    problems += volume_listing.problems(copies.volumes)
     unfinished = journal.read(state)
     # An open adoption waits for the administrator's decision, so it is only a note.
     interrupted = [entry for entry in unfinished if entry.kind != journal.ADOPTION]
@@ -163,8 +167,10 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         problems=tuple(problems),
         services=services,
         unfinished=unfinished,
+        volumes=copies.volumes,
         notes=(
             *_backup_status_lines(inventory, api),
+            *volume_listing.last_copy_lines(copies.volumes, running.settings.backup),
             *differences,
             *(() if unfinished else _partly_applied_inventory(state)),
             *(
@@ -185,7 +191,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *outside.warnings,
             *api.stranded.warnings,
             *api.warnings,
-            *volume_listing.warnings(api.volumes),
+            *copies.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
             *base_tree.update_notes(inventory, state, now),
         ),
@@ -268,6 +274,13 @@ def _feature_findings(
     ]
 
 
+def _as_applied(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+    if last_run := applied.read(state):
+        with contextlib.suppress(errors.StateError):
+            return applied.hold_back(last_run, inventory, state)
+    return inventory
+
+
 def _check_paths(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -275,9 +288,7 @@ def _check_paths(
     reports: dict[str, service_health.Report],
 ) -> public_ports.Findings:
     """Test the traffic between nodes and from the admin host, as the last `up` has set it up."""
-    if last_run := applied.read(state):
-        with contextlib.suppress(errors.StateError):
-            inventory = applied.hold_back(last_run, inventory, state)
+    inventory = _as_applied(inventory, state)
     api_servers = (report.services.get("kube-apiserver") for report in reports.values())
     causes = []
     if api.problem and any(service and not service.problem for service in api_servers):
@@ -320,9 +331,7 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
         stranded=await stranded_pods.find(api),
         warnings=(*await dns_policies.find_warnings(api, inventory), *await failed_pods.find_warnings(api)),
         expectations=await features.read_expectations(api, inventory),
-        volumes=tuple(await volume_listing.read(api, inventory.settings, now))
-        if inventory.settings.backup.volumes
-        else (),
+        volumes=await volume_listing.read_objects(api, inventory.settings),
     )
 
 
@@ -367,7 +376,6 @@ def _backup_status_lines(inventory: model.Inventory, api: ApiStatus) -> Iterator
         yield f"It is not in {directory} yet; fetch it with: kubeforge backup --fetch"
     if last_backup is not None and last_backup.failed:
         yield f"The backup of {last_backup.failed} failed: {last_backup.reason}"
-    yield from volume_listing.last_copy_lines(api.volumes)
 
 
 def status_document(status: Status) -> dict[str, Any]:
@@ -395,7 +403,7 @@ def status_document(status: Status) -> dict[str, Any]:
         ],
         "users": [{"name": credential.user, "expires": credential.expires} for credential in api.credentials],
         "last_backup": api.backup,
-        "volume_backups": api.volumes,
+        "volume_backups": status.volumes,
         "unfinished": [
             {
                 "kind": entry.kind,

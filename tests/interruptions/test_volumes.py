@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
 
@@ -45,6 +46,22 @@ def test_plan_shows_the_age_of_a_lost_nodes_copies(harness, workers, expected):
         site.operation = MOVE._replace(workers=workers)
         code, output = run_with_output(site, "plan")
         assert code == expected and output.count("data lost   the writes of the last") == 2, output
+
+
+def test_status_fails_once_the_target_cannot_give_a_copy_back(harness):
+    with harness.site(MOVE) as site:
+        code, output = run_with_output(site, "status")
+        assert code == 0 and "No copy yet: PVC shop/log, PVC shop/rows" in output, output
+        assert site.run("volumes backup").code == 0, site.output()
+        code, output = run_with_output(site, "status")
+        assert code == 0 and "Last copy of PVC shop/rows: 2" in output, output
+        target = site.machines["cp1"].path(volumes.TARGET)
+        (target / workloads.LEDGER_VOLUMES["rows"] / "key-id").unlink()
+        shutil.rmtree(target / workloads.LEDGER_VOLUMES["log"])
+        code, output = run_with_output(site, "status -o json")
+        document = json.loads(output[output.index("\n{\n") :])
+        assert code == 8 and "PVC shop/rows on w2 cannot be decrypted" in document["problems"][0]
+        assert [volume["last_copy"] for volume in document["volume_backups"]] == [None, None]
 
 
 def test_commands_that_could_lose_a_volume_wait_for_its_transfer(harness):

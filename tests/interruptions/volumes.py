@@ -1,8 +1,8 @@
 """Stands in for volume-backup and volume-store. Only restic and the mounts are replaced.
 
-A copy is a directory on `cp1`, named after its contents, so that a repeated copy adds nothing. A volume is
-mounted while one of its pods is on the node. The simulated kubelets ignore holds, so a pod that is newer than
-the hold does not count.
+A copy is one file on the first control-plane machine that runs, named after its contents, so that a repeated
+copy adds nothing. A volume is mounted while one of its pods is on the node. The simulated kubelets ignore
+holds, so a pod that is newer than the hold does not count.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from control_plane.lib.volume_copies import keys, messages, records
 from control_plane.node.storage.backup import __main__ as volume_backup
 from control_plane.node.storage.backup import disk as disks
 from control_plane.node.storage.backup import store
-from control_plane.services.volume_store import repositories, storage
+from control_plane.services.volume_store import handover, repositories, storage
 from kubeforge.state import encryption, volume_keys
 from kubeforge.state import local as states
 from tests.interruptions import workloads
@@ -61,21 +61,39 @@ def describe_write(request: messages.NodeRequest | messages.StoreRequest) -> str
     """Return an empty string for a request that only reads."""
     if isinstance(request, messages.Inspect | messages.Digest | messages.ListCopies):
         return ""
+    if isinstance(request, messages.ListFiles | messages.ReadFiles):
+        return ""
     if isinstance(request, messages.TakeOverCopies):
         return "take over"
     names = {volume: name for name, volume in workloads.LEDGER_VOLUMES.items()}
     return f"{type(request).__name__.lower()} {names.get(request.volume, 'new volume')}"
 
 
+def _store_on(machine: Machine) -> repositories.Repositories:
+    settings = repositories.Settings(
+        keys=machine.path(KEYS), sealed_key=Path(), keep=1, schedule="", restic=""
+    )
+    return repositories.Repositories(storage.DirectoryStorage(machine.path(TARGET)), settings, None, None)
+
+
+class _Handover(handover.Handover):
+    def _merge(self) -> None:
+        source, target = (each.root / self._volume for each in (self._incoming, self._target))
+        shutil.copytree(source, target, dirs_exist_ok=True)
+
+
 class Programs:
     """`objects` returns those of the cluster."""
 
     def __init__(self, machines: Mapping[str, Machine], objects: Callable[[], list[meta.Object]]) -> None:
-        self._target, self._objects = machines["cp1"].path(TARGET), objects
-        settings = repositories.Settings(
-            keys=machines["cp1"].path(KEYS), sealed_key=Path(), keep=1, schedule="", restic=""
-        )
-        self._store = repositories.Repositories(storage.DirectoryStorage(self._target), settings, None, None)
+        self._machines, self._objects = machines, objects
+
+    def _servers(self) -> list[Machine]:
+        """Return the machines with a volume-store that responds."""
+        machines = self._machines.values()
+        return [
+            each for each in machines if each.read("etc/kubernetes/volume-store.json") and not each.is_off
+        ]
 
     def answer(self, machine: Machine, request: messages.NodeRequest | messages.StoreRequest) -> str:
         try:
@@ -93,19 +111,18 @@ class Programs:
         disk = disks.Disk(str(machine.path(DIRECTORY)), str(machine.path("run/volume-backup")))
         match request:
             case messages.ListCopies():
-                return self._store.catalog()
+                return _store_on(machine).catalog(request.newest_of)
             case messages.TakeOverCopies():
-                return messages.Reply(volumes=self._store.take_over())
+                return messages.Reply(volumes=_store_on(machine).take_over())
             case messages.DeleteCopies():
-                shutil.rmtree(self._target / request.volume, ignore_errors=True)
+                shutil.rmtree(machine.path(TARGET) / request.volume, ignore_errors=True)
                 return messages.Reply()
+            case messages.ListFiles() | messages.ReadFiles() | messages.WriteFiles() | messages.AdoptCopies():
+                return _Handover(_store_on(machine), request.volume).answer(request)
             case messages.Backup():
                 return messages.Reply(copies=(self._back_up(machine, disk, request.volume),))
             case messages.Stage():
-                staged = Path(disk.staged(request.volume))
-                shutil.rmtree(staged, ignore_errors=True)
-                shutil.copytree(self._target / request.copy.volume / request.copy.id, staged)
-                return messages.Reply(inode=staged.stat().st_ino)
+                return messages.Reply(inode=self._stage(request.copy, Path(disk.staged(request.volume))))
             case messages.Hold() if not disk.is_held(request.volume) and request.volume in disk.names():
                 machine.write(f"run/users/{request.volume}", " ".join(self._pods_on(machine)))
                 # A write that is acknowledged after the first copy.
@@ -133,9 +150,10 @@ class Programs:
     def _back_up(self, machine: Machine, disk: disks.Disk, volume: str) -> records.Copy:
         source = Path(disk.existing_volume(volume))
         (pv,) = (obj for obj in self._objects() if meta.name_of(obj) == volume)
+        snapshot = msgspec.json.encode({path.name: path.read_bytes() for path in sorted(source.iterdir())})
         copy = records.Copy(
             volume=volume,
-            id=hashlib.sha256(b"".join(path.read_bytes() for path in sorted(source.iterdir()))).hexdigest(),
+            id=hashlib.sha256(snapshot).hexdigest(),
             time=datetime.datetime.now(datetime.UTC),
             node=machine.name,
             claim=records.claim_of(pv),
@@ -143,6 +161,23 @@ class Programs:
             bytes=1,
             added_bytes=1,
         )
-        shutil.copytree(source, self._target / volume / copy.id, dirs_exist_ok=True)
-        self._store.storage.write(f"{volume}/copies/{copy.id}", [msgspec.json.encode(copy)])
+        if not (servers := self._servers()):
+            raise messages.VolumeError("volume-store is unavailable")
+        target = _store_on(servers[0])
+        if not servers[0].read(f"{TARGET}/{volume}/config"):
+            target.storage.write(f"{volume}/key-id", [keys.identifier(target.keys()[0]).encode()])
+            for name in (f"keys/{'0' * 64}", f"index/{'0' * 64}", "config"):
+                target.storage.write(f"{volume}/{name}", [b"restic"])
+        target.storage.write(f"{volume}/snapshots/{copy.id}", [snapshot])
+        target.record(copy)
         return copy
+
+    def _stage(self, copy: records.Copy, staged: Path) -> int:
+        for server in self._servers():
+            if snapshot := server.read(f"{TARGET}/{copy.volume}/snapshots/{copy.id}"):
+                shutil.rmtree(staged, ignore_errors=True)
+                staged.mkdir(parents=True)
+                for name, content in msgspec.json.decode(snapshot, type=dict[str, bytes]).items():
+                    (staged / name).write_bytes(content)
+                return staged.stat().st_ino
+        raise messages.VolumeError(f"no volume-store has the copy {copy.id[:8]}")

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 import msgspec
 
 from control_plane.lib.volume_copies.records import (
+    VOLUME_PATTERN,
     Consistency,
     Copy,
     Count,
@@ -23,6 +24,12 @@ from control_plane.lib.volume_copies.records import (
 
 PORT: Final = 10267
 KeyId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
+FILE_PATTERN: Final = (
+    rf"keys/[0-9a-f]{{16}}\.vault|{VOLUME_PATTERN}/"
+    r"(?:config|key-id|owner|(?:copies|index|keys|snapshots|data/[0-9a-f]{2})/[0-9a-f]{64})"
+)
+"""The files of the target that a volume's copies need."""
+FileName = Annotated[str, msgspec.Meta(pattern=rf"\A(?:{FILE_PATTERN})\Z")]
 
 
 class VolumeError(Exception):
@@ -129,7 +136,12 @@ NodeRequest = Inspect | Backup | Stage | Digest | Hold | Abort | Activate | Reti
 
 
 class ListCopies(_Request, frozen=True, kw_only=True):
-    """Lists the copies of all volumes, and the keys that they need and this machine lacks."""
+    """Lists the copies of all volumes, and the keys that they need and this machine lacks.
+
+    ``newest_of`` asks for only one copy of each of these volumes: the given one, or else the newest.
+    """
+
+    newest_of: dict[VolumeName, SnapshotId | None] | None = None
 
 
 class DeleteCopies(_Request, frozen=True, kw_only=True):
@@ -142,7 +154,46 @@ class TakeOverCopies(_Request, frozen=True, kw_only=True):
     """Makes this cluster the one that may change the repositories whose keys it has."""
 
 
-StoreRequest = ListCopies | DeleteCopies | TakeOverCopies
+class File(msgspec.Struct, frozen=True, array_like=True):
+    size: Count
+    sha256: SnapshotId
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    name: FileName
+    offset: Count
+    length: Count
+
+
+class ListFiles(_Request, frozen=True, kw_only=True):
+    """Lists the files of a volume's repository, or those that are ``incoming`` from another machine."""
+
+    volume: VolumeName
+    incoming: bool = False
+
+
+class ReadFiles(_Request, frozen=True, kw_only=True):
+    volume: VolumeName
+    parts: tuple[Part, ...]
+
+
+class WriteFiles(_Request, frozen=True, kw_only=True):
+    """Adds to the incoming files. Each ends after its last part."""
+
+    volume: VolumeName
+    parts: tuple[Part, ...]
+    contents: tuple[bytes, ...]
+
+
+class AdoptCopies(_Request, frozen=True, kw_only=True):
+    """Compares the incoming files with ``files``, and adds their copies to this machine's."""
+
+    volume: VolumeName
+    files: dict[FileName, File]
+
+
+HandoverRequest = ListFiles | ReadFiles | WriteFiles | AdoptCopies
+StoreRequest = ListCopies | DeleteCopies | TakeOverCopies | HandoverRequest
 
 
 class MissingKey(msgspec.Struct, frozen=True):
@@ -156,13 +207,17 @@ class MissingKey(msgspec.Struct, frozen=True):
 class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of any request, which sets only its own fields.
 
-    ``unfinished`` volumes are held or staged, and ``kept`` names replaced directories.
+    ``unfinished`` volumes are held or staged, and ``kept`` names replaced directories. ``unusable`` says why
+    none of a volume's copies can be restored.
     """
 
     error: Text = ""
     warnings: tuple[Text, ...] = ()
     copies: tuple[Copy, ...] = ()
     missing_keys: tuple[MissingKey, ...] = ()
+    unusable: dict[VolumeName, Text] = {}
+    files: dict[FileName, File] = {}
+    contents: tuple[bytes, ...] = ()
     volumes: tuple[VolumeName, ...] = ()
     mounted: tuple[VolumeName, ...] = ()
     unfinished: tuple[VolumeName, ...] = ()

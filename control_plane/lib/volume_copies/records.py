@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import re
 from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
@@ -57,6 +58,9 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
     bytes: Count
     added_bytes: Count
 
+    def __post_init__(self) -> None:
+        _require_plausible(self.time)
+
     @property
     def is_crash_consistent(self) -> bool:
         return self.consistency != "live"
@@ -65,6 +69,32 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
     time: Time
     reason: Text
+
+    def __post_init__(self) -> None:
+        _require_plausible(self.time)
+
+
+def _require_plausible(time: datetime.datetime) -> None:
+    """Near the calendar's ends, a time overflows when it is converted to another zone."""
+    if not 1900 < time.year < 9000:
+        raise ValueError(f"the year {time.year} is out of range")
+
+
+def decode(text: bytes | str, record_type: type[_RecordT]) -> _RecordT:
+    """Decodes JSON that a node may have written.
+
+    Raises: msgspec.DecodeError, and nothing else.
+    """
+    try:
+        return msgspec.json.decode(text, type=record_type)
+    except RecursionError as error:
+        raise msgspec.DecodeError("it is nested too deeply") from error
+    except UnicodeError as error:
+        raise msgspec.DecodeError("it is not UTF-8") from error
+
+
+def is_volume_name(name: str) -> bool:
+    return re.fullmatch(VOLUME_PATTERN, name) is not None
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,6 +152,6 @@ def failure_of(pv: meta.Object) -> Failure | None:
 def _decode_annotation(pv: meta.Object, key: str, record_type: type[_RecordT]) -> _RecordT | None:
     """A node can annotate a volume that it creates. What is malformed counts as no record."""
     try:
-        return msgspec.json.decode(meta.annotations_of(pv).get(key, ""), type=record_type)
+        return decode(meta.annotations_of(pv).get(key, ""), record_type)
     except msgspec.DecodeError:
         return None

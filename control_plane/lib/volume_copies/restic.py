@@ -44,6 +44,13 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     identity: bytes
 
 
+class Directory(msgspec.Struct, frozen=True):
+    """A repository on this machine."""
+
+    path: str
+    password: str
+
+
 class Result(msgspec.Struct, frozen=True):
     code: int
     stdout: str
@@ -51,10 +58,15 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Restic:
-    """Runs ``program``, which keeps its cache and temporary files in ``cache``. Methods raise VolumeError."""
+    """Runs ``program``, which keeps its cache and temporary files in ``cache``. Methods raise VolumeError.
 
-    def __init__(self, program: str, connection: Connection, cache: str) -> None:
-        self._program, self._connection, self._cache = program, connection, cache
+    ``source`` is the repository that the command ``copy`` reads.
+    """
+
+    def __init__(
+        self, program: str, repository: Connection | Directory, cache: str, source: Directory | None = None
+    ) -> None:
+        self._program, self._repository, self._cache, self._source = program, repository, cache, source
 
     @functools.cached_property
     def version(self) -> tuple[int, ...]:
@@ -92,22 +104,25 @@ class Restic:
     def _run(
         self, arguments: Sequence[str], prepare: Callable[[], None] | None, tick: Callable[[int], None]
     ) -> Result:
-        connection = self._connection
+        repository, source = self._repository, self._source
         os.makedirs(self._cache, mode=0o700, exist_ok=True)
         environment = {
             "PATH": os.environ.get("PATH", os.defpath),
-            "RESTIC_REPOSITORY": f"rest:{connection.url}",
-            "RESTIC_PASSWORD": connection.password,
+            "RESTIC_REPOSITORY": repository.path
+            if isinstance(repository, Directory)
+            else f"rest:{repository.url}",
+            "RESTIC_PASSWORD": repository.password,
             "RESTIC_CACHE_DIR": self._cache,
             "TMPDIR": self._cache,
         }
+        if source:
+            environment |= {"RESTIC_FROM_REPOSITORY": source.path, "RESTIC_FROM_PASSWORD": source.password}
         with (
-            _memory_file(connection.ca) as ca,
-            _memory_file(connection.identity) as identity,
+            _tls_flags(repository) as flags,
             tempfile.TemporaryFile(dir=self._cache) as stdout,
             tempfile.TemporaryFile(dir=self._cache) as stderr,
             subprocess.Popen(
-                [self._program, f"--cacert={ca}", f"--tls-client-cert={identity}", "--quiet", *arguments],
+                [self._program, *flags, "--quiet", *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,
                 stderr=stderr,
@@ -135,6 +150,15 @@ def _message(line: str) -> str:
         document = msgspec.json.decode(line, type=dict)
         return str(document.get("message") or document["error"]["message"])
     return line
+
+
+@contextlib.contextmanager
+def _tls_flags(repository: Connection | Directory) -> Iterator[list[str]]:
+    if isinstance(repository, Directory):
+        yield []
+        return
+    with _memory_file(repository.ca) as ca, _memory_file(repository.identity) as identity:
+        yield [f"--cacert={ca}", f"--tls-client-cert={identity}"]
 
 
 @contextlib.contextmanager

@@ -44,6 +44,6 @@ def expired(
     return [copy for copy in ordered[:-keep] if copy.time < cutoff and copy not in consistent]
 
 
-def is_overdue(last: datetime.datetime, schedule: str, now: datetime.datetime) -> bool:
-    """Whether a whole period has passed without a copy. The latest run may still be in progress."""
-    return last < past_run_time(schedule, 2, now)
+def overdue_before(schedule: str, now: datetime.datetime) -> datetime.datetime:
+    """A last copy from before this time has missed a whole period. The latest run may be in progress."""
+    return past_run_time(schedule, 2, now)

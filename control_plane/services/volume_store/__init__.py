@@ -2,5 +2,5 @@
 
 ``server`` accepts as many ``connections`` as their limits allow, ``handler`` speaks restic's REST protocol,
 ``access`` decides what a node may do, ``repositories`` creates, records and prunes, and ``storage`` is the
-target.
+target. ``handover`` moves a directory's repositories to another machine.
 """

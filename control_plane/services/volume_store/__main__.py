@@ -18,7 +18,7 @@ from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet
 from control_plane.lib.volume_copies import messages, requests, restic
-from control_plane.services.volume_store import access, handler, repositories, server, storage
+from control_plane.services.volume_store import access, handler, handover, repositories, server, storage
 
 FLAG_SET = FlagSet(
     "volume-store",
@@ -81,9 +81,11 @@ def _answer(config: Configuration, request: messages.StoreRequest) -> messages.R
     repos = open_repositories(config)
     try:
         if isinstance(request, messages.ListCopies):
-            return repos.catalog()
+            return repos.catalog(request.newest_of)
         if isinstance(request, messages.TakeOverCopies):
             return messages.Reply(volumes=repos.take_over())
+        if not isinstance(request, messages.DeleteCopies):
+            return handover.Handover(repos, request.volume).answer(request)
         repos.delete(request.volume)
     except storage.FAILURES as error:
         raise messages.VolumeError(f"the backup target: {error}") from error

@@ -184,12 +184,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if name == "pause":
             return cluster.pause_limit(pv)
         if name == "commit":
-            copy = repos.commit(pv, msgspec.json.decode(body, type=messages.Report))
+            copy = repos.commit(pv, records.decode(body, messages.Report))
             cluster.record_copy(copy)
             log.info("%s has copied %s as %s", copy.node, volume, copy.id[:8])
             return copy
         if name == "fail":
-            cluster.record_failure(volume, msgspec.json.decode(body, type=records.Text))
+            cluster.record_failure(volume, records.decode(body, str)[: records.MAX_TEXT])
         elif name == "prune":
             repos.prune(volume, self._node.name)
         return None

@@ -20,7 +20,7 @@ import logging
 import re
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -38,7 +38,7 @@ MAX_COPIES: Final = 5000
 """Of one volume."""
 MAX_PRUNES_PER_PERIOD: Final = 3
 """Of one volume, between two runs of the schedule. More than one lets an administrator repeat a run."""
-_PARALLEL_READS: Final = 8
+_PARALLEL_READS: Final = 16
 _PARALLEL_PRUNES: Final = 2
 _PARALLEL_CREATIONS: Final = 2
 
@@ -68,11 +68,13 @@ class Repositories:
     ) -> None:
         self.storage = storage
         self._settings, self._connect, self._now = settings, connect, now
-        self._locks: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
         self._prunes = threading.Semaphore(_PARALLEL_PRUNES)
         self._creations = threading.Semaphore(_PARALLEL_CREATIONS)
         self._prune_by_node: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
         self._hidden_snapshots: dict[str, frozenset[str]] = {}
+
+    def in_storage(self, storage: storages.Storage) -> Repositories:
+        return Repositories(storage, self._settings, self._connect, self._now)
 
     def keys(self) -> list[str]:
         return self._settings.keys.read_text().split()
@@ -105,15 +107,15 @@ class Repositories:
         return volumes
 
     def _volumes(self) -> list[str]:
-        return [name for name in self.storage.directories() if re.fullmatch(records.VOLUME_PATTERN, name)]
+        return [name for name in self.storage.directories() if records.is_volume_name(name)]
 
     def open(self, volume: str, *, create: bool) -> messages.Repository:
         if create:
-            with self._locks[volume]:
+            with self.storage.lock(volume):
                 self._create(volume)
         elif not self._exists(f"{volume}/config"):
             return messages.Repository("", [])
-        return messages.Repository(self._password(volume), self.copies(volume))
+        return messages.Repository(self.password(volume), self.copies(volume))
 
     def _create(self, volume: str) -> None:
         self.require_own(volume)
@@ -131,7 +133,7 @@ class Repositories:
         with self._creations:
             self._restic(volume, ("init",))
 
-    def _password(self, volume: str) -> str:
+    def password(self, volume: str) -> str:
         key_id = self._key_id(volume)
         for key in self.keys():
             if keys.identifier(key) == key_id:
@@ -145,25 +147,62 @@ class Repositories:
         return storages.read(self.storage, f"{volume}/key-id").decode(errors="replace")
 
     def copies(self, volume: str, problems: list[str] | None = None) -> list[records.Copy]:
-        """Returns a volume's copies, the oldest first. A damaged record is skipped, and never deleted."""
+        """Returns a volume's records, the oldest first. A damaged one is skipped, and never deleted."""
         copies = []
         for name, size in self.storage.sizes(f"{volume}/copies").items():
             try:
                 with self.storage.open(f"{volume}/copies/{name}", 0, max(size, 1)) as file:
-                    copies.append(msgspec.json.decode(file.read(size), type=records.Copy))
+                    copies.append(records.decode(file.read(size), records.Copy))
+            except FileNotFoundError:
+                continue  # It has just expired.
             except msgspec.DecodeError as error:
                 log.warning("%s/copies/%s is damaged: %s", volume, name, error)
                 if problems is not None:
                     problems.append(f"the record {volume}/copies/{name[:64]} in the backup target is damaged")
         return sorted(copies, key=lambda copy: copy.time)
 
-    def catalog(self) -> messages.Reply:
-        volumes = self._volumes()
-        problems: list[str] = []
+    def usable_copies(self, volume: str, problems: list[str] | None = None) -> list[records.Copy]:
+        """Returns the records that still have their snapshot."""
+        copies, snapshots = self.copies(volume, problems), self.storage.sizes(f"{volume}/snapshots")
+        if problems is not None:
+            lost = (copy for copy in copies if copy.id not in snapshots)
+            problems += (f"the backup target has lost the copy {copy.id[:8]} of {volume}" for copy in lost)
+        return [copy for copy in copies if copy.id in snapshots]
+
+    def _newest(self, volume: str, hint: str | None) -> list[records.Copy]:
+        """With a good ``hint``, the number of requests does not grow with that of the copies."""
+        if hint and self._exists(f"{volume}/snapshots/{hint}"):
+            with contextlib.suppress(msgspec.DecodeError):
+                return [records.decode(self._read_if_exists(f"{volume}/copies/{hint}") or b"", records.Copy)]
+        return self.usable_copies(volume)[-1:]
+
+    def _defect(self, volume: str, key_id: str) -> str:
+        """Returns why no copy of a repository can be restored, as far as its smallest files show that."""
+        if not self._exists(f"{volume}/config"):
+            return f"is damaged: the target has lost {volume}/config"
+        if not re.fullmatch("[0-9a-f]{16}", key_id):
+            return f"cannot be decrypted: the target has lost {volume}/key-id"
+        if not self.storage.sizes(f"{volume}/keys"):
+            return f"cannot be decrypted: the target has lost {volume}/keys"
+        return (
+            "" if self.storage.sizes(f"{volume}/index") else f"is damaged: the target has lost {volume}/index"
+        )
+
+    def catalog(self, newest_of: Mapping[str, str | None] | None = None) -> messages.Reply:
+        """See ``messages.ListCopies``."""
+        volumes = [volume for volume in self._volumes() if newest_of is None or volume in newest_of]
+        problems, unusable = list[str](), dict[str, str]()
 
         def read(volume: str) -> tuple[list[records.Copy], str]:
-            copies = self.copies(volume, problems)
-            return copies, (self._read_if_exists(f"{volume}/key-id") or b"").decode(errors="replace")
+            is_brief = newest_of is not None
+            hint = (newest_of or {}).get(volume)
+            copies = self._newest(volume, hint) if is_brief else self.usable_copies(volume, problems)
+            key_id = (self._read_if_exists(f"{volume}/key-id") or b"").decode(errors="replace")
+            if copies and (defect := self._defect(volume, key_id)):
+                unusable[volume] = defect
+                problems.append(f"the backup of {volume} {defect}")
+                return [], key_id
+            return copies, key_id
 
         with concurrent.futures.ThreadPoolExecutor(_PARALLEL_READS) as pool:
             found = dict(zip(volumes, pool.map(read, volumes), strict=True))
@@ -175,18 +214,18 @@ class Repositories:
                 [volume for volume in volumes if found[volume][1] == key_id],
             )
             for key_id in sorted(key_ids - set(map(keys.identifier, self.keys())))
-            if re.fullmatch("[0-9a-f]{16}", key_id)
         ]
         return messages.Reply(
             copies=tuple(copy for copies, _ in found.values() for copy in copies),
             missing_keys=tuple(missing_keys),
+            unusable=unusable,
             warnings=tuple(problems),
         )
 
     def commit(self, pv: meta.Object, report: messages.Report) -> records.Copy:
         """Records a snapshot as a copy."""
         volume = meta.name_of(pv)
-        with self._locks[volume]:
+        with self.storage.lock(volume):
             self.require_own(volume)
             ids = [name for name in self.storage.sizes(f"{volume}/snapshots") if name.startswith(report.id)]
             recorded = self.storage.sizes(f"{volume}/copies")
@@ -205,12 +244,15 @@ class Repositories:
                 bytes=report.bytes,
                 added_bytes=report.added_bytes,
             )
-            self.storage.write(f"{volume}/copies/{copy.id}", [msgspec.json.encode(copy)])
+            self.record(copy)
         return copy
+
+    def record(self, copy: records.Copy) -> None:
+        self.storage.write(f"{copy.volume}/copies/{copy.id}", [msgspec.json.encode(copy)])
 
     def prune(self, volume: str, node: str) -> None:
         """Deletes the expired copies and unfinished snapshots, but only if the copies that stay are whole."""
-        with self._turn_to_prune(node), self._locks[volume]:
+        with self._turn_to_prune(node), self.storage.lock(volume):
             if not self._exists(f"{volume}/config"):
                 return
             self.require_own(volume)
@@ -283,9 +325,16 @@ class Repositories:
         self.storage.delete_directory(volume)
 
     def _restic(self, volume: str, arguments: tuple[str, ...]) -> None:
-        connection = self._connect(volume, self._password(volume))
+        self.run_restic(self._connect(volume, self.password(volume)), *arguments)
+
+    def run_restic(
+        self,
+        repository: restic.Connection | restic.Directory,
+        *arguments: str,
+        source: restic.Directory | None = None,
+    ) -> restic.Result:
         with tempfile.TemporaryDirectory(prefix="volume-store-", dir=archive.scratch_directory()) as cache:
-            restic.Restic(self._settings.restic, connection, cache).run(*arguments)
+            return restic.Restic(self._settings.restic, repository, cache, source).run(*arguments)
 
     def _exists(self, name: str) -> bool:
         try:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import errno
+import fcntl
 import os
 import shutil
 import tempfile
@@ -57,6 +59,9 @@ class Storage(Protocol):
     def check_free_space(self, size: int) -> None:
         """Raises OSError if ``size`` more bytes of a file would take the reserve of this machine's disk."""
 
+    def lock(self, volume: str) -> contextlib.AbstractContextManager[object]:
+        """Keeps others from changing which copies a volume has: other threads, and processes if possible."""
+
 
 def read(storage: Storage, name: str) -> bytes:
     if not (size := storage.size(name)):
@@ -67,10 +72,10 @@ def read(storage: Storage, name: str) -> bytes:
 
 class DirectoryStorage:
     def __init__(self, root: Path) -> None:
-        self._root = root
+        self.root = root
 
     def sizes(self, directory: str) -> dict[str, int]:
-        top, sizes = self._root / directory, {}
+        top, sizes = self.root / directory, {}
         for parent, _, names in os.walk(top, onerror=_raise_unless_missing):
             for path in (Path(parent, name) for name in names if not atomic_write.is_temporary_file(name)):
                 with contextlib.suppress(FileNotFoundError):
@@ -78,34 +83,44 @@ class DirectoryStorage:
         return sizes
 
     def directories(self) -> list[str]:
-        return os.listdir(self._root) if self._root.exists() else []
+        return os.listdir(self.root) if self.root.exists() else []
 
     @contextlib.contextmanager
     def open(self, name: str, offset: int, length: int) -> Iterator[Readable]:
-        with (self._root / name).open("rb") as file:
+        with (self.root / name).open("rb") as file:
             file.seek(offset)
             yield file
 
     def size(self, name: str) -> int:
-        return (self._root / name).stat().st_size
+        return (self.root / name).stat().st_size
 
     def write(self, name: str, chunks: Iterable[bytes]) -> None:
-        path = self._root / name
-        for directory in reversed([parent for parent in path.parents if not parent.exists()]):
-            directory.mkdir(mode=0o700, exist_ok=True)
-            atomic_write.sync(directory.parent)
-        with atomic_write.open_for_writing(path) as file:
+        self.create_directory(os.path.dirname(name))
+        with atomic_write.open_for_writing(self.root / name) as file:
             file.writelines(chunks)
 
+    def create_directory(self, name: str) -> None:
+        path = self.root / name
+        for directory in reversed([each for each in (path, *path.parents) if not each.exists()]):
+            directory.mkdir(mode=0o700, exist_ok=True)
+            atomic_write.sync(directory.parent)
+
+    @contextlib.contextmanager
+    def lock(self, volume: str) -> Iterator[None]:
+        self.create_directory(".locks")
+        with (self.root / ".locks" / volume).open("ab") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield
+
     def delete(self, name: str) -> None:
-        (self._root / name).unlink(missing_ok=True)
+        (self.root / name).unlink(missing_ok=True)
 
     def delete_directory(self, directory: str) -> None:
         with contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(self._root / directory)
+            shutil.rmtree(self.root / directory)
 
     def check_free_space(self, size: int) -> None:
-        _check_free_space(str(self._root), size, MAX_RESERVED_BYTES)
+        _check_free_space(str(self.root), size, MAX_RESERVED_BYTES)
 
 
 def _check_free_space(directory: str, size: int, max_reserved_bytes: int) -> None:
@@ -125,6 +140,10 @@ class BucketStorage:
         self._location = location
         self._cached: tuple[float, bucket.Bucket] | None = None
         self._uploads = threading.Semaphore(_UPLOADS)
+        self._locks: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
+
+    def lock(self, volume: str) -> contextlib.AbstractContextManager[object]:
+        return self._locks[volume]
 
     @property
     def _bucket(self) -> bucket.Bucket:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import msgspec
 
-from control_plane.lib.volume_copies import messages
+from control_plane.lib.s3 import bucket
+from control_plane.lib.volume_copies import messages, records
 from kubeforge import errors, fan_out
 from kubeforge.inventory import members, model
 from kubeforge.ssh import client as ssh
@@ -46,11 +47,49 @@ class Agents:
     def nodes(self) -> list[str]:
         return [*(machine.name for machine in self.inventory.cluster), *self.leaving]
 
+    @property
+    def stores(self) -> list[str]:
+        """The control-plane machines, in the order in which the nodes try them, and then the leaving ones."""
+        leaving = (name for name, machine in self.leaving.items() if "control_plane" in machine.groups)
+        return [*(machine.name for machine in self.inventory.control_plane), *leaving]
+
+    @property
+    def has_shared_target(self) -> bool:
+        """Whether all control-plane machines are known to have the same copies."""
+        return self.inventory.settings.backup.target.startswith(bucket.SCHEME)
+
     def ask_node(self, node: str, request: messages.NodeRequest) -> messages.Reply:
         return self._ask(node, "volume-backup", request)
 
     def ask_store(self, machine: str, request: messages.StoreRequest) -> messages.Reply:
         return self._ask(machine, "volume-store", request)
+
+    def ask_stores(
+        self, request: messages.ListCopies, down: Collection[str] = ()
+    ) -> tuple[dict[str, messages.Reply], dict[str, errors.KubeforgeError]]:
+        """Return the replies that together cover the target, and the errors of the machines that leave a gap.
+
+        Machines that are known to be `down` are not asked.
+        """
+        names = [name for name in self.stores if name not in down]
+        replies = dict[str, messages.Reply]()
+        failures: dict[str, errors.KubeforgeError] = {
+            name: Unreachable([f"{name} cannot be reached"]) for name in self.stores if name in down
+        }
+        for group in ([name] for name in names) if self.has_shared_target else [names]:
+            for outcome in fan_out.outcomes(
+                lambda name: self.ask_store(name, request),
+                group,
+                expected=(Unreachable, Failed),
+                read_only=True,
+            ):
+                if outcome.error:
+                    failures[outcome.item] = outcome.error
+                else:
+                    replies[outcome.item] = outcome.result()
+            if replies and self.has_shared_target:
+                return replies, {}
+        return replies, failures
 
     def inspect(
         self, nodes: Iterable[str], measure: Iterable[str] = (), *, skips_failures: bool = False
@@ -85,7 +124,7 @@ class Agents:
         script = f"exec {shlex.quote(f'{_PROGRAMS}/{program}')} --request"
         text = self.run_script(name, script, msgspec.json.encode(request).decode(), seconds)
         try:
-            reply = msgspec.json.decode(text, type=messages.Reply)
+            reply = records.decode(text, messages.Reply)
         except msgspec.DecodeError as error:
             raise Failed(f"{name}: the reply of {program} is invalid: {error}") from error
         if reply.error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import re
 from collections.abc import Callable, Collection, Sequence
 
 import msgspec
@@ -11,7 +10,6 @@ import msgspec
 from control_plane.api import meta, node_storage
 from control_plane.api.resources import PERSISTENT_VOLUMES
 from control_plane.client import rest
-from control_plane.lib.s3 import bucket
 from control_plane.lib.volume_copies import keys, messages, records
 from kubeforge import api_session, errors, fan_out
 from kubeforge.inventory import model
@@ -51,11 +49,7 @@ def require_enabled(inventory: model.Inventory) -> None:
 
 def qualified(name: str) -> str:
     """Return `namespace/name` for a PVC, or a PV's name unchanged."""
-    return name if "/" in name or is_volume_name(name) else f"default/{name}"
-
-
-def is_volume_name(name: str) -> bool:
-    return re.fullmatch(records.VOLUME_PATTERN, name) is not None
+    return name if "/" in name or records.is_volume_name(name) else f"default/{name}"
 
 
 class Taken(msgspec.Struct, frozen=True):
@@ -92,20 +86,13 @@ def read_catalog(agents: agent_calls.Agents, *, imports_keys: bool = False) -> C
 
     Raises: agent_calls.Unreachable or agent_calls.Failed if no control-plane machine can list them.
     """
-    is_shared = _is_shared(agents)
-    replies, failures = {}, list[errors.KubeforgeError]()
-    for machine in agents.inventory.control_plane:
-        try:
-            replies[machine.name] = agents.ask_store(machine.name, messages.ListCopies())
-        except (agent_calls.Unreachable, agent_calls.Failed) as error:
-            failures.append(error)
-        if replies and is_shared:
-            break
+    replies, failures = agents.ask_stores(messages.ListCopies())
     if not replies:
-        raise failures[0]
-    copies = {(copy.volume, copy.id): copy for reply in replies.values() for copy in reply.copies}
+        raise next(iter(failures.values()))
+    # A copy that was merged into another machine's repository has a new ID there. Nodes try the first one.
+    copies = {(copy.volume, copy.time): copy for reply in reversed(replies.values()) for copy in reply.copies}
     warnings = [warning for reply in replies.values() for warning in reply.warnings]
-    warnings += (f"this machine's copies are not listed: {error}" for error in failures if not is_shared)
+    warnings += (f"this machine's copies are not listed: {error}" for error in failures.values())
     missing_keys = [key for reply in replies.values() for key in reply.missing_keys]
     return Catalog(
         sorted(copies.values(), key=lambda copy: copy.time),
@@ -113,11 +100,6 @@ def read_catalog(agents: agent_calls.Agents, *, imports_keys: bool = False) -> C
         _open_keys(agents, missing_keys, imports=imports_keys),
         bool(missing_keys),
     )
-
-
-def _is_shared(agents: agent_calls.Agents) -> bool:
-    """Return whether all control-plane machines have the same copies."""
-    return agents.inventory.settings.backup.target.startswith(bucket.SCHEME)
 
 
 def _open_keys(
@@ -157,7 +139,7 @@ def take_over(agents: agent_calls.Agents) -> set[str]:
         machines,
         expected=(agent_calls.Unreachable, agent_calls.Failed),
     )
-    if agents.inventory.settings.backup.target.startswith(bucket.SCHEME):
+    if agents.has_shared_target:
         outcomes = [outcome for outcome in outcomes if not outcome.error] or outcomes
     return {volume for outcome in outcomes for volume in outcome.result()}
 
@@ -203,14 +185,15 @@ def delete(agents: agent_calls.Agents, volumes: Collection[str]) -> None:
 
     api_session.run(agents.state, remove_summaries, repeatable=True)
     failures = list[errors.KubeforgeError]()
-    for machine in agents.inventory.control_plane:
+    for machine in agents.stores:
         try:
             for volume in volumes:
-                agents.ask_store(machine.name, messages.DeleteCopies(volume=volume))
+                agents.ask_store(machine, messages.DeleteCopies(volume=volume))
         except (agent_calls.Unreachable, agent_calls.Failed) as error:
-            failures.append(error)
+            if machine not in agents.leaving:
+                failures.append(error)
         else:
-            if _is_shared(agents):
+            if agents.has_shared_target:
                 return
     if failures:
         raise failures[0]

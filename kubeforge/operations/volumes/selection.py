@@ -216,7 +216,7 @@ def to_forget(catalog: copies.Catalog, name: str, existing: Mapping[str, str]) -
 
     Raises: errors.ConfigError if it could also mean a deleted PVC, whose name or volume is in use again.
     """
-    if copies.is_volume_name(name):
+    if records.is_volume_name(name):
         return {name}  # An interrupted run leaves files without a record, which only this name finds.
     last_copies = {copy.volume: copy for copy in catalog.named(name)}
     if any(

@@ -86,6 +86,7 @@ class Cluster:
         self._certificate_rows: list[rows.Row] = []
         self._user_credentials: list[rows.Row] = []
         self._backup_row: rows.Row = {}
+        self._volume_backups: rows.Row = {}
         self._pending_pod_reasons = messages.Reasons()
         self._cached_snapshot: tuple[int, int, bytes] = (0, 0, b"")
         self._tasks: set[asyncio.Task[None]] = set()
@@ -113,6 +114,9 @@ class Cluster:
                         )
                     )
                     group.create_task(self._run_periodically(MACHINE_POLL_SECONDS, self._poll_machines))
+                    group.create_task(
+                        self._run_periodically(MACHINE_POLL_SECONDS, lambda: self._poll_volumes(api))
+                    )
         finally:
             await filters.close()
 
@@ -159,12 +163,23 @@ class Cluster:
             for credential in credentials
         ]
         self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
-        if self._installation and (settings := self._installation[0].settings).backup.volumes:
-            volumes = await volume_listing.read(api, settings, rows.to_datetime(now))
-            self._backup_row |= {
-                "volumes": msgspec.to_builtins(volumes),
-                "warnings": list(volume_listing.warnings(volumes)),
-            }
+        self._backup_row |= self._volume_backups
+
+    async def _poll_volumes(self, api: rest.Client) -> None:
+        """Ask the backup target for the volumes' copies, as `kubeforge status` does."""
+        if self._installation is None or not (settings := self._installation[0].settings).backup.volumes:
+            return
+        try:
+            objects, now = await volume_listing.read_objects(api, settings), rows.to_datetime(time.time())
+            found = await asyncio.to_thread(volume_listing.with_copies, *self._installation, objects, now)
+        except (rest.Unavailable, api_errors.StatusError, errors.KubeforgeError):
+            return  # The other polls report that.
+        self._volume_backups = {
+            "volumes": msgspec.to_builtins(found.volumes),
+            "warnings": [*found.warnings, *volume_listing.problems(found.volumes)],
+        }
+        self._backup_row |= self._volume_backups
+        self._bump_revision()
 
     async def _sample_usage(self, api: rest.Client) -> None:
         """Sample node and pod usage. Without the metrics API, the charts stay empty."""

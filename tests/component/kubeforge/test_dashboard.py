@@ -17,7 +17,7 @@ import pytest
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge.dev import launch
 from kubeforge.inventory import load
-from kubeforge.operations.volumes import listing
+from kubeforge.operations.volumes import holdings, listing
 from kubeforge.state import local as states
 from kubeforge.workflows.dashboard import cluster, server
 from tests.support import browser, volume_copies
@@ -47,12 +47,13 @@ class FakeLargeCluster(cluster.Cluster):
         )
         self._machine_rows = {"n0": {"problem": EVIL, "down": (), "count": 0, "release": ""}}
         pvs = [volume_copies.pv(last_copy=volume_copies.copy(), failure=EVIL), volume_copies.pv("new")]
+        held = holdings.Holdings(newest={volume_copies.copy().volume: volume_copies.copy()})
         volumes = listing.describe(
-            pvs, [], load.load(directory / "inventory.yml").settings, volume_copies.NOW
+            pvs, [], load.load(directory / "inventory.yml").settings, volume_copies.NOW, held
         )
         self._backup_row = {
             "volumes": msgspec.to_builtins(volumes),
-            "warnings": list(listing.warnings(volumes)),
+            "warnings": list(listing.problems(volumes)),
         }
         self._informers_synced = True
 
@@ -153,7 +154,7 @@ async def test_dashboard_renders_thousand_pods_and_escapes_html(url: str, view: 
             if page == "maintenance":
                 view.wait("document.querySelector('[aria-label=\"Volume backups\"] tbody tr')?.offsetHeight")
                 text = view.run("document.querySelector('main').innerText")
-                assert "shop/data" in text and EVIL in text and "none yet" in text
+                assert "shop/data" in text and EVIL in text and "it has no copy" in text
             if page == "pending":
                 assert "20 of 20: insufficient CPU" in view.run("document.querySelector('main').textContent")
         view.press_key("1")

@@ -277,7 +277,7 @@ const draw = {
       volumes.hidden = !data.backup.volumes?.length;
       fill(volumeBody, data.backup.volumes || [], (one) => one.name, ({ pvc, name, node, last_copy: copy, problem, ...one }) => make("tr", {},
         make("td", { class: "keep" }, pvc || name), make("td", { class: "keep" }, node),
-        make("td", { class: "keep" }, copy ? new Date(copy.time).toLocaleString() : one.backup === "off" ? "off" : "none yet"),
+        make("td", { class: "keep" }, copy ? new Date(copy.time).toLocaleString() : one.backup === "off" ? "off" : problem ? "none" : "none yet"),
         make("td", {}, copy ? (copy.crash_consistent ? "yes" : "no") : ""), make("td", {}, problem ? [tone("warn", "needs attention"), make("div", { class: "soft" }, `The backup ${problem}`)] : "")));
       const rows = chosen.all.certificates ? data.certificates : data.certificates.slice(0, 30);
       fill(body, rows, (one) => one.what + one.ends, (one) => {

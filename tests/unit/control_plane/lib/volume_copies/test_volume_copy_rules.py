@@ -32,7 +32,7 @@ def test_last_copy_and_last_consistent_copy_never_expire() -> None:
     [(NIGHTLY, 24, False), (NIGHTLY, 49, True), ("*/5 * * * *", 1, True), ("0 3 29 2 *", 9000, False)],
 )
 def test_copy_is_overdue_after_a_whole_period(schedule: str, hours: int, is_overdue: bool) -> None:
-    assert retention.is_overdue(NOW - datetime.timedelta(hours=hours), schedule, NOW) is is_overdue
+    assert (NOW - datetime.timedelta(hours=hours) < retention.overdue_before(schedule, NOW)) is is_overdue
 
 
 @pytest.mark.parametrize(
