@@ -220,6 +220,9 @@ _READS: dict[str, Callable[[Machine, re.Match[str]], str]] = {
     f"^ls /{volumes.DIRECTORY} ": lambda machine, match: "".join(
         f"{path.name}\n" for path in machine.path(volumes.DIRECTORY).glob("*")
     ),
+    r"^cd /(\S+) .* for record in (\S+);": lambda machine, match: "".join(
+        f"{path.relative_to(machine.path(match[1]))}\n" for path in machine.path(match[1]).glob(match[2])
+    ),
     r"^base64 -w0 (\S+)$": lambda machine, match: base64.b64encode(
         machine.path(match[1]).read_bytes()
     ).decode(),

@@ -26,7 +26,7 @@ from kubeforge.state import local as states
 from tests.interruptions import workloads
 from tests.interruptions.machines import Machine
 
-DIRECTORY, TARGET = "var/lib/kubeforge/volumes", "var/backups/volumes"
+DIRECTORY, TARGET = "var/lib/kubeforge/volumes", "var/backups/kubeforge/volumes"
 KEYS = "etc/kubernetes/pki/volume-backup.keys"
 PASSPHRASE = "of the lost cluster"
 
