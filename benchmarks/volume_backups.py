@@ -1,16 +1,21 @@
 """Compares volume backups and restores with restic alone, on the same files and the same MinIO.
 
     python benchmarks/volume_backups.py [--mebibytes 1024] [--files 100000] [--rounds 3]
+    python benchmarks/volume_backups.py --pause 1 10
 
 It needs root, restic and minio. The node, the control plane and MinIO share this computer's cores, so the
 control plane's work counts against the node's. The CPU time is that of all of them. The two sides take turns
 to go first, and the figures are medians.
+
+With --pause, it measures instead how long a pod stands still for a backup and for a snapshot of volumes of
+these sizes in GiB. The pod keeps making the same few changes, and its cgroup's state is read every 2 ms.
 """
 
 from __future__ import annotations
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
 import ctypes
 import os
@@ -27,14 +32,27 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from control_plane.lib.volume_copies import keys, messages
-from control_plane.node.storage.backup import disk
+from control_plane.node.storage import cloning
+from control_plane.node.storage.backup import contents, disk
 from kubeforge.state import encryption, volume_keys
 from tests.component.controller_manager.manager import Manager
 from tests.component.live_apiserver import Launcher
+from tests.component.volume_backup import pods
 from tests.component.volume_backup.backup_site import Site
 from tests.support import minio
 
 _CLONE_NEWNET = 0x40000000
+#: Changes a block of a large file, writes through mmap, and replaces a small file.
+_WRITER = """
+import mmap, os, time
+table, mapping = os.open("large-0", os.O_RDWR), mmap.mmap(os.open("large-1", os.O_RDWR), 4096)
+for _ in range(500_000):
+    os.pwrite(table, os.urandom(8192), 1 << 20)
+    mapping[:8] = os.urandom(8)
+    os.close(os.open("new", os.O_CREAT))
+    os.rename("new", "small")
+    time.sleep(0.01)
+"""
 
 
 class Cost(NamedTuple):
@@ -131,6 +149,44 @@ def measure(site: Site, s3: dict[str, str], options: argparse.Namespace) -> None
             print(f"  {name:14} {first:14,.1f}, restic alone {second:14,.1f}, ratio {first / second:.2f}")
 
 
+def measure_pause(site: Site, gibibytes: int, rounds: int) -> None:
+    """The files have the same random contents, which saves time outside the pause and none within it."""
+    path, content = site.path(volume := site.create_volume()), os.urandom(16 << 20)
+    for number in range(gibibytes * 64):
+        (path / f"large-{number}").write_bytes(content)
+    kubeconfig = str(site.server.kubeconfig("system:node-storage:n1", "system:node-storages"))
+
+    def snapshot() -> None:
+        (target := path.with_name("snapshot")).mkdir()
+        cloning.clone(str(path), str(target), 1 << 50, kubeconfig)
+        shutil.rmtree(target)
+
+    with pods.running(path, sys.executable, "-c", _WRITER) as pod:
+        for title, copy in (("backup", lambda: site.back_up(volume)), ("snapshot", snapshot)):
+            seconds, extra_bytes = zip(*(watch(pod, copy) for _ in range(rounds)), strict=True)
+            pauses = ", ".join(f"{1000 * each:.0f}" for each in seconds)
+            disk_use = f"; {max(extra_bytes) >> 20} MiB set aside" if title == "backup" else ""
+            print(f"{gibibytes} GiB, {title}: pauses of {pauses} ms{disk_use}", flush=True)
+    shutil.rmtree(path)
+
+
+def watch(pod: pods.Pod, copy: Callable[[], object]) -> tuple[float, int]:
+    """Returns how long the pod's cgroup was frozen, and the disk space that a backup then uses."""
+    seconds, extra_bytes = 0.0, 0
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        future, last = pool.submit(copy), time.monotonic()
+        while not future.done():
+            time.sleep(0.002)
+            is_frozen, now = pod.is_frozen(), time.monotonic()
+            if is_frozen:
+                seconds += now - last
+            elif seconds and not extra_bytes:
+                extra_bytes = sum(contents.used_bytes(str(it)) for it in pod.volume.parent.glob("paused-*"))
+            last = now
+        future.result()
+    return seconds, extra_bytes
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -138,6 +194,7 @@ def main() -> None:
     parser.add_argument("--mebibytes", type=int, default=1024, help="random data, in files of 16 MiB")
     parser.add_argument("--files", type=int, default=100_000, help="additional files of 256 bytes")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--pause", type=int, nargs="+", metavar="GIB", help="measure the pause instead")
     options = parser.parse_args()
     use_private_network()
     os.environ[encryption.PASSPHRASE_VARIABLE] = "benchmark"
@@ -152,7 +209,10 @@ def main() -> None:
         try:
             manager.start("--leader-elect=false", "--controllers=*,-node-lifecycle-controller")
             site.start()
-            measure(site, s3, options)
+            for gibibytes in options.pause or ():
+                measure_pause(site, gibibytes, options.rounds)
+            if not options.pause:
+                measure(site, s3, options)
         finally:
             site.close()
             manager.stop()

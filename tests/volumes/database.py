@@ -52,7 +52,7 @@ def write_image(path: Path) -> None:
     path.write_bytes(made.tar({"c.json": config, "layer.tar": layer.getvalue(), "manifest.json": manifest}))
 
 
-def objects() -> list[Object]:
+def objects(name: str = "db", node_port: int = NODE_PORT) -> list[Object]:
     container = {
         "name": "postgres",
         "image": IMAGE,
@@ -69,22 +69,22 @@ def objects() -> list[Object]:
         "containers": [container],
     }
     claim = {
-        "metadata": {"name": "data", "annotations": {"node-storage.kubeforge.io/backup": "pause"}},
+        "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     }
-    ports = [{"port": 5432, "nodePort": NODE_PORT}]
-    service = {"type": "NodePort", "selector": {"app": "db"}, "ports": ports}
+    ports = [{"port": 5432, "nodePort": node_port}]
+    service = {"type": "NodePort", "selector": {"app": name}, "ports": ports}
     return [
-        workload("StatefulSet", "db", pod, replicas=1, serviceName="db", volumeClaimTemplates=[claim]),
-        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": service},
+        workload("StatefulSet", name, pod, replicas=1, serviceName=name, volumeClaimTemplates=[claim]),
+        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": service},
     ]
 
 
 class Client:
     """``acknowledged`` has the rows whose commits the server has confirmed."""
 
-    def __init__(self, address: str) -> None:
-        self._server = f"host={address} port={NODE_PORT} user=postgres dbname=postgres connect_timeout=2"
+    def __init__(self, address: str, port: int = NODE_PORT) -> None:
+        self._server = f"host={address} port={port} user=postgres dbname=postgres connect_timeout=2"
         self._server += " tcp_user_timeout=20000 keepalives_idle=2 keepalives_interval=1"
         self._psql = [str(programs() / "psql"), "-XqAt", "-v", "ON_ERROR_STOP=1", self._server]
         self.acknowledged: list[int] = []
@@ -101,6 +101,9 @@ class Client:
 
     def check(self, rows: list[int]) -> None:
         assert rows and set(rows) - set(map(int, self.query("select id from rows").split())) == set()
+        self.amcheck()
+
+    def amcheck(self) -> None:
         run(
             programs() / "pg_amcheck",
             "--install-missing",
@@ -109,6 +112,31 @@ class Client:
             self._server,
             seconds=300,
         )
+
+    @contextlib.contextmanager
+    def pgbench(self) -> Iterator[None]:
+        """Creates pgbench's tables, and runs its transactions. It must not lose a connection."""
+        self.query("select 1")
+        run(programs() / "pgbench", "--initialize", "--quiet", self._server, seconds=300)
+        command = [programs() / "pgbench", "--client=4", "--rate=200", "--time=3000", self._server]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                yield
+                is_running = process.poll() is None
+            finally:
+                process.kill()
+            errors = process.stderr.read()
+            assert is_running and "abort" not in errors, errors
+
+    def count_transactions(self) -> int:
+        return int(self.query("select count(*) from pgbench_history"))
+
+    def check_balances(self) -> None:
+        """Each transaction of pgbench adds the same amount to all four tables."""
+        columns = {"accounts": "abalance", "tellers": "tbalance", "branches": "bbalance", "history": "delta"}
+        sums = {self.query(f"select sum({column}) from pgbench_{name}") for name, column in columns.items()}
+        assert len(sums) == 1, sums
+        assert self.query("select count(*) from pgbench_accounts") == "100000\n"
 
     def wait_for_writes(self, count: int = 50) -> None:
         goal = len(self.acknowledged) + count

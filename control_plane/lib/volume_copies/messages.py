@@ -55,6 +55,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """A snapshot that a node has finished. ``id`` may be abbreviated."""
 
     id: SnapshotId
+    base: SnapshotId | None = None
     consistency: Consistency
     bytes: Count
     added_bytes: Count

@@ -47,10 +47,14 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Copy(msgspec.Struct, frozen=True, kw_only=True):
-    """A complete restic snapshot. ``time`` is when it was finished, by the control plane's clock."""
+    """A complete restic snapshot. ``time`` is when it was finished, by the control plane's clock.
+
+    ``base`` is a snapshot with the inodes and times of the volume itself, on which the next backup builds.
+    """
 
     volume: VolumeName
     id: SnapshotId
+    base: SnapshotId | None = None
     time: Time
     node: Name
     claim: Claim
@@ -100,21 +104,24 @@ def is_volume_name(name: str) -> bool:
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """What a PVC's annotations ask for. With a ``problem``, the volume is copied as if it had none."""
 
-    mode: Literal["live", "pause", "off"] = "live"
+    mode: Literal["live", "pause", "off"] = "pause"
     pause_seconds: int = DEFAULT_PAUSE_SECONDS
     problem: str = ""
 
 
 def policy_of(pvc: meta.Object | None) -> Policy:
     annotations = meta.annotations_of(pvc or {})
-    mode, seconds = annotations.get(MODE, "live"), annotations.get(PAUSE_SECONDS, str(DEFAULT_PAUSE_SECONDS))
-    if mode in ("live", "off"):
-        return Policy(mode="off" if mode == "off" else "live")
-    if mode != "pause":
+    mode, seconds = annotations.get(MODE, "pause"), annotations.get(PAUSE_SECONDS, str(DEFAULT_PAUSE_SECONDS))
+    if mode == "live":
+        return Policy(mode="live")
+    if mode not in ("pause", "off"):
         return Policy(problem=f"the PVC's annotation {MODE} must be live, pause or off")
+    # Snapshots and clones pause the pods of a volume without backups too.
+    policy = Policy(mode="off" if mode == "off" else "pause")
     if not (seconds.isdecimal() and len(seconds) < 4 and 1 <= int(seconds) <= MAX_PAUSE_SECONDS):
-        return Policy(problem=f"the PVC's annotation {PAUSE_SECONDS} must be from 1 to {MAX_PAUSE_SECONDS}")
-    return Policy(mode="pause", pause_seconds=int(seconds))
+        problem = f"the PVC's annotation {PAUSE_SECONDS} must be from 1 to {MAX_PAUSE_SECONDS}"
+        return msgspec.structs.replace(policy, problem=problem)
+    return msgspec.structs.replace(policy, pause_seconds=int(seconds))
 
 
 def node_of(pv: meta.Object) -> str:

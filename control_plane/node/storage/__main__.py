@@ -23,6 +23,7 @@ from control_plane.node.storage import (
     copies,
     directories,
     driver,
+    pausing,
     provisioner,
     registration_retry,
     snapshotter,
@@ -57,7 +58,7 @@ def node_name(values: Values) -> str:
 
 
 def open_storage_directory(
-    path: str, *, overcommit: bool = False
+    path: str, *, overcommit: bool = False, kubeconfig: str = ""
 ) -> tuple[directories.VolumeDirectories, copies.Copies]:
     """Opens the directory that holds the volumes and snapshots.
 
@@ -65,7 +66,8 @@ def open_storage_directory(
     """
     try:
         disk = directories.VolumeDirectories(path, overcommit=overcommit)
-        return disk, copies.Copies(disk)
+        pausing.thaw_leftovers(path)
+        return disk, copies.Copies(disk, kubeconfig)
     except OSError as error:
         raise UsageError(
             f"--path: {path}: {error.strerror}; create the directory, or mount its disk"
@@ -75,7 +77,9 @@ def open_storage_directory(
 async def serve(values: Values, stop: asyncio.Event) -> None:
     node = node_name(values)
     disk, volume_copies = open_storage_directory(
-        values.get_string("path"), overcommit=values.get_bool("overcommit")
+        values.get_string("path"),
+        overcommit=values.get_bool("overcommit"),
+        kubeconfig=values.get_string("kubeconfig"),
     )
     try:
         config = load_kubeconfig(values.get_string("kubeconfig"))

@@ -17,12 +17,13 @@ import msgspec
 
 from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write
-from control_plane.node.storage import directories
+from control_plane.node.storage import cloning, directories, pausing
 
 log = logging.getLogger(__name__)
 
 SNAPSHOT: Final = "snapshot-"
 _COPY_TIMEOUT_SECONDS: Final = 24 * 3600.0
+_REST_SECONDS: Final = 600.0
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,12 +38,12 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 class Copies:
     """Creates and removes clones and snapshots. ``snapshots`` has the existing ones by name."""
 
-    def __init__(self, disk: directories.VolumeDirectories) -> None:
-        """Loads the metadata of the existing snapshots.
+    def __init__(self, disk: directories.VolumeDirectories, kubeconfig: str = "") -> None:
+        """Loads the metadata of the existing snapshots. ``kubeconfig`` is needed to pause pods.
 
         Raises: OSError.
         """
-        self._volume_directories = disk
+        self._volume_directories, self._kubeconfig = disk, kubeconfig
         self.snapshots: dict[str, Snapshot] = {}
         self._completed_clones: set[str] = set()
         for entry in os.scandir(disk.path):
@@ -78,7 +79,7 @@ class Copies:
         if name not in self._completed_clones and not self._volume_directories.has_volume(name):
             async with self._staging_directory(name, origin) as path:
                 self._volume_directories.apply_quota(name, path, size)
-                await _run_copier(self._data_directory_of(origin), path, free_bytes)
+                await _run_copier(self._data_directory_of(origin), path, free_bytes, self._kubeconfig)
             self._completed_clones.add(name)
 
     def finish_clone(self, name: str) -> None:
@@ -109,8 +110,9 @@ class Copies:
         async with self._staging_directory(name, volume) as path:
             data = os.path.join(path, "data")
             os.mkdir(data, 0o700)
-            used_bytes = await _run_copier(self._volume_directories.volume_path(volume), data, room)
-            snapshot = Snapshot(volume=volume, created=now, size=size, used=used_bytes)
+            source = self._volume_directories.volume_path(volume)
+            used_bytes, paused_at = await _run_copier(source, data, room, self._kubeconfig)
+            snapshot = Snapshot(volume=volume, created=paused_at or now, size=size, used=used_bytes)
             atomic_write.write(os.path.join(path, "about.json"), msgspec.json.encode(snapshot))
         self._commit_staging_directory(name)
         self.snapshots[name] = snapshot
@@ -161,15 +163,21 @@ class Copies:
                 raise
 
 
-async def _run_copier(origin: str, path: str, max_bytes: int) -> int:
-    """Runs the copier with a limit of ``max_bytes`` bytes and returns the bytes used.
+def seconds_until_retry(error: Exception, usual: float) -> float:
+    """A copy that has used up its pause is tried rarely, because each attempt freezes the pods that long."""
+    is_too_slow = isinstance(error, subprocesses.CommandError) and error.code == cloning.PAUSE_TOO_SHORT
+    return _REST_SECONDS if is_too_slow else usual
+
+
+async def _run_copier(origin: str, path: str, max_bytes: int, kubeconfig: str = "") -> tuple[int, int]:
+    """Returns the bytes used, at most ``max_bytes``, and the time of the pause or 0.
 
     Raises: CommandError.
     """
-    copier = (sys.executable, "-m", "control_plane.node.storage.copier")
+    command = (sys.executable, "-m", cloning.__name__, origin, path, str(max_bytes), kubeconfig)
     try:
-        return int(
-            await subprocesses.run(*copier, origin, path, str(max_bytes), timeout=_COPY_TIMEOUT_SECONDS)
-        )
+        used_bytes, paused_at = (await subprocesses.run(*command, timeout=_COPY_TIMEOUT_SECONDS)).split()
     except subprocesses.CommandError as error:
+        pausing.thaw_leftovers(os.path.dirname(origin))
         raise subprocesses.CommandError(("copying",), error.code, error.stderr) from error
+    return int(used_bytes), int(paused_at)

@@ -239,8 +239,11 @@ def _is_volume_name(name: str) -> bool:
     return name.startswith(PREFIX) and "/" not in name
 
 
+def mount_points(name: str) -> frozenset[str]:
+    """Returns where a volume or one of its subdirectories is mounted."""
+    return frozenset(point for root, point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/")
+
+
 def find_mount_point(name: str) -> str:
-    """Returns where a volume or one of its subdirectories is mounted, or an empty string."""
-    return next(
-        (mount_point for root, mount_point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/"), ""
-    )
+    """Returns one of a volume's mount points, or an empty string."""
+    return min(mount_points(name), default="")

@@ -226,7 +226,7 @@ class Provisioner:
             except (OSError, subprocesses.CommandError) as error:
                 self._recorder.event(claim, "Warning", "ProvisioningFailed", f"{self._node_name}: {error}")
                 if origin:
-                    return _NO_SPACE_RETRY
+                    return copies.seconds_until_retry(error, _NO_SPACE_RETRY)
                 raise TimeoutError(f"{name} cannot be created: {error}") from error
             try:
                 created_pv = await self._client.create(

@@ -87,6 +87,7 @@ class Snapshotter:
         self._clock = clock
         self._get_volume_sizes = sizes
         self._on_change = on_change
+        self._next_attempt_at: dict[str, float] = {}
         self._controller: Controller[str] = Controller("snapshots", self.reconcile, workers=2, clock=clock)
         self._content_informer = informer.Informer(
             client, SNAPSHOT_CONTENTS, label_selector=f"{MANAGED_BY}={node}", clock=clock
@@ -116,7 +117,11 @@ class Snapshotter:
         content = self._content_informer.lister.get(name)
         step = next_snapshot_step(content) if content else ""
         if content is None or not step:
+            self._next_attempt_at.pop(name, None)
             return None
+        # Reporting a failure changes the content, which must not freeze the pods again at once.
+        if step == "take" and (seconds := self._next_attempt_at.get(name, 0) - self._clock.monotonic()) > 0:
+            return seconds
         try:
             if step == "take":
                 await self._take_snapshot(content)
@@ -140,8 +145,10 @@ class Snapshotter:
                     },
                 )
         except (OSError, subprocesses.CommandError, directories.VolumeInUse) as error:
+            seconds = copies.seconds_until_retry(error, _RETRY_SECONDS)
             await self._report_failure(content, step, str(error))
-            return _RETRY_SECONDS
+            self._next_attempt_at[name] = self._clock.monotonic() + seconds
+            return seconds
         return None
 
     async def _take_snapshot(self, content: meta.Object) -> None:

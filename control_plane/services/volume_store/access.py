@@ -15,9 +15,9 @@ import msgspec
 
 from control_plane.api import errors, meta, node_credentials
 from control_plane.api.node_storage import NODE_LABEL
-from control_plane.api.resources import CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS
+from control_plane.api.resources import CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from control_plane.client import config, rest
-from control_plane.lib.volume_copies import messages, probe_tolerance, records
+from control_plane.lib.volume_copies import messages, records
 
 FAILURES: Final = (rest.Unavailable, errors.StatusError, config.ConfigError)
 _CACHE_SECONDS: Final = 10.0
@@ -124,11 +124,6 @@ class Cluster:
             return jobs
 
         return self._call(read)
-
-    def pause_limit(self, pv: meta.Object) -> probe_tolerance.PauseLimit | None:
-        claim, on_node = records.claim_of(pv), f"spec.nodeName={records.node_of(pv)}"
-        pods = self._call(lambda client: client.list(PODS, claim.namespace, field_selector=on_node))
-        return probe_tolerance.pause_limit(pods.items, claim.name)
 
     def record_copy(self, copy: records.Copy) -> None:
         self._annotate(

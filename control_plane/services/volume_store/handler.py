@@ -2,7 +2,6 @@
 
     GET  /volumes         the node's volumes, with what their PVCs ask for
     POST /VOLUME/open     the password and the copies; creates the repository for the volume's node
-    POST /VOLUME/pause    the longest pause that the probes of the volume's pods tolerate
     POST /VOLUME/commit   records a snapshot as a copy
     POST /VOLUME/fail     records a failure
     POST /VOLUME/prune    checks the repository, and applies the retention policy
@@ -39,7 +38,7 @@ _MAX_MESSAGE_BYTES: Final = 16 << 10
 _CHUNK_BYTES: Final = 1 << 20
 _LISTING_TYPE: Final = "application/vnd.x.restic.rest.v2"
 _PATH: Final = re.compile(
-    rf"/(?P<volume>{records.VOLUME_PATTERN})/(?:(?P<call>open|pause|commit|fail|prune|\?create=true)|config"
+    rf"/(?P<volume>{records.VOLUME_PATTERN})/(?:(?P<call>open|commit|fail|prune|\?create=true)|config"
     r"|(?P<kind>data|index|keys|locks|snapshots)/(?P<id>[0-9a-f]{64})?)"
 )
 _RANGE: Final = re.compile(r"bytes=([0-9]{1,18})-([0-9]{0,18})")
@@ -181,8 +180,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
             raise _Refusal(HTTPStatus.FORBIDDEN, f"{volume} is not a volume of this node")
         if name == "open":
             return repos.open(volume, create=True)
-        if name == "pause":
-            return cluster.pause_limit(pv)
         if name == "commit":
             copy = repos.commit(pv, records.decode(body, messages.Report))
             cluster.record_copy(copy)

@@ -237,6 +237,7 @@ class Repositories:
             copy = records.Copy(
                 volume=volume,
                 id=ids[0],
+                base=report.base,
                 time=self._now(),
                 node=records.node_of(pv),
                 claim=records.claim_of(pv),
@@ -261,6 +262,8 @@ class Repositories:
             copies, snapshots = self.copies(volume), self.storage.sizes(f"{volume}/snapshots").keys()
             expired = {copy.id for copy in retention.expired(copies, settings.keep, settings.schedule, now)}
             kept = self.storage.sizes(f"{volume}/copies").keys() - expired
+            if copies and (base := copies[-1].base):
+                kept |= {name for name in snapshots if name.startswith(base)}
             unwanted = frozenset(snapshots - kept)
             if missing := sorted({copy.id for copy in copies} - expired - snapshots):
                 raise _damage(f"the snapshot {missing[0][:8]} is missing")
@@ -269,8 +272,7 @@ class Repositories:
                 self.storage.delete(f"{volume}/copies/{name}")
             for name in unwanted:
                 self.storage.delete(f"{volume}/snapshots/{name}")
-            if unwanted:
-                self._restic(volume, ("prune",))
+            self._restic(volume, ("prune",))  # A failed run leaves data, but no snapshot.
 
     @contextlib.contextmanager
     def _turn_to_prune(self, node: str) -> Iterator[None]:

@@ -20,9 +20,9 @@ NET_BIND_SERVICE = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
 #: Runs the copier, and prints the peak of its Python allocations.
 MEASURED = """
 import tracemalloc
-from control_plane.node.storage import copier
+from control_plane.node.storage import cloning
 tracemalloc.start()
-copier.main()
+cloning.main()
 print(tracemalloc.get_traced_memory()[1])
 """
 
@@ -31,7 +31,7 @@ def copy(source: Path, target: Path) -> subprocess.CompletedProcess[str]:
     target.mkdir(0o700)
     command = [*unit_sandbox.command_prefix("node_storage"), sys.executable, "-c", MEASURED]
     return subprocess.run(
-        [*command, source, target, str(1 << 30)], capture_output=True, text=True, timeout=120, check=False
+        [*command, source, target, str(1 << 30), ""], capture_output=True, text=True, timeout=120, check=False
     )
 
 
@@ -98,7 +98,7 @@ def test_copier_memory_stays_small_for_large_trees(tmp_path: Path, depth: int, f
         fill(tmp_path / "volume", depth, files)
         result = copy(tmp_path / "volume", tmp_path / "copy")
         assert result.returncode == 0, result.stderr
-        assert int(result.stdout.split()[1]) < 1 << 20
+        assert int(result.stdout.split()[-1]) < 1 << 20
         links = [
             os.stat(entry.name, dir_fd=entry.parent).st_nlink
             for entry in safe_remove.walk(tmp_path / "copy")

@@ -18,8 +18,10 @@ from control_plane.api.resources import EVENTS, PERSISTENT_VOLUME_CLAIMS, PERSIS
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.controller_manager.snapshot import rules
+from control_plane.lib.volume_copies import records
 from tests.component.controller_manager.manager import Cluster
 from tests.component.node_storage.storage_node import NODE, SELECTED, StorageNode, create_pvc, is_bound
+from tests.component.volume_backup import pods
 
 CLONING = "provisioner.storage.kubernetes.io/cloning-protection"
 
@@ -95,6 +97,28 @@ async def test_snapshot_is_created_restored_and_deleted_with_its_data(
     assert await cluster.find(SNAPSHOT_CONTENTS, content) is None and handle not in node.names()
     await cluster.client.delete(PERSISTENT_VOLUME_CLAIMS, "restored", "default")
     await cluster.wait_until_deleted(PERSISTENT_VOLUMES, restored)
+
+
+async def test_snapshot_fails_if_it_cannot_pause_the_pods_unless_the_pvc_asks_for_a_live_one(
+    cluster: Cluster, node: StorageNode
+) -> None:
+    volume = await create_pvc(cluster.client, "busy")
+    await cluster.wait_for_object(PERSISTENT_VOLUME_CLAIMS, "busy", is_bound)
+    spec = {"source": {"persistentVolumeClaimName": "busy"}}
+    with pods.Pod(node.volumes / volume).mounted():
+        await cluster.client.create(SNAPSHOTS, {"metadata": {"name": "paused"}, "spec": spec}, "default")
+        failed = await cluster.wait_for_object(
+            SNAPSHOTS, "paused", lambda it: "error" in it.get("status", {})
+        )
+        assert "cannot be paused" in failed["status"]["error"]["message"] and not is_ready(failed)
+        await cluster.client.delete(SNAPSHOTS, "paused", "default")
+        patch = {"metadata": {"annotations": {records.MODE: "live"}}}
+        await cluster.client.patch(PERSISTENT_VOLUME_CLAIMS, "busy", patch, "default")
+        await cluster.client.create(SNAPSHOTS, {"metadata": {"name": "live"}, "spec": spec}, "default")
+        await cluster.wait_for_object(SNAPSHOTS, "live", is_ready)
+    await cluster.client.delete(SNAPSHOTS, "live", "default")
+    await cluster.client.delete(PERSISTENT_VOLUME_CLAIMS, "busy", "default")
+    await cluster.wait_until_deleted(PERSISTENT_VOLUMES, volume)
 
 
 async def test_retained_snapshot_content_can_be_bound_to_new_snapshot(

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -29,6 +28,7 @@ from kubeforge.operations.volumes import agents, copies
 from kubeforge.state import volume_keys
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup.backup_site import Site
+from tests.component.volume_backup.shortcuts import annotate, client, node_config, repository
 from tests.support import waiting
 
 
@@ -45,41 +45,9 @@ def status_of(site: Site, user: str, method: str, path: str, body: bytes = b"") 
         return connection.getresponse().status
 
 
-def node_config(site: Site, node: str) -> store.Configuration:
-    return msgspec.json.decode(
-        (site.nodes[node].folder / "backup.json").read_bytes(), type=store.Configuration
-    )
-
-
-def client(site: Site, node: str, grant: str = "") -> store.Store:
-    site.wake_store()
-    return store.Store(node_config(site, node), site.address, grant)
-
-
-def annotate(site: Site, volume: str, annotations: dict[str, str]) -> None:
-    name, patch = site.claim_name(volume), {"metadata": {"annotations": annotations}}
-    site.api(lambda api: api.patch(resources.PERSISTENT_VOLUME_CLAIMS, name, patch, "default"))
-
-
-def repository(site: Site, volume: str) -> Path:
-    return Path(site.target, "volumes", volume)
-
-
 def backdate(site: Site, copy: records.Copy, days: int) -> None:
     old = msgspec.structs.replace(copy, time=copy.time - datetime.timedelta(days=days))
     (repository(site, copy.volume) / "copies" / copy.id).write_bytes(msgspec.json.encode(old))
-
-
-@contextlib.contextmanager
-def mounted(site: Site, volume: str, uid: str) -> Iterator[None]:
-    """Mounts a volume as the driver does for a pod."""
-    target = site.nodes["n1"].folder / f"kubelet/pods/{uid}/mount"
-    target.mkdir(parents=True)
-    mounts.mount(str(site.path(volume)), str(target), "", mounts.MS_BIND)
-    try:
-        yield
-    finally:
-        mounts.unmount(str(target))
 
 
 def test_copy_is_encrypted_incremental_and_recorded_on_the_pv(site: Site) -> None:
@@ -375,22 +343,6 @@ def test_node_with_too_many_connections_keeps_no_other_node_out(site: Site) -> N
     waiting.eventually(lambda: status_of(site, "system:node-storage:n5", "GET", "/volumes") == 200)
 
 
-def test_pause_is_limited_by_the_liveness_probes_of_the_volumes_pods(site: Site) -> None:
-    volume, other = site.create_volume(file="text"), site.create_volume()
-    probe = {"exec": {"command": ["true"]}, "failureThreshold": 1}
-    spec = {
-        "nodeName": "n1",
-        "containers": [{"name": "db", "image": "db", "livenessProbe": probe}],
-        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": site.claim_name(volume)}}],
-    }
-    site.api(lambda api: api.create(resources.PODS, {"metadata": {"name": "db"}, "spec": spec}, "default"))
-    annotate(site, volume, {records.MODE: "pause"})
-    with mounted(site, volume, str(uuid.uuid4())):
-        assert site.back_up(volume).consistency == "live"
-    assert "a probe of the pod db tolerates" in records.failure_of(site.pv(volume)).reason
-    assert client(site, "n1").pause_limit(other) is None
-
-
 @pytest.mark.tier3
 def test_full_target_fails_the_copy_and_keeps_earlier_ones(site: Site) -> None:
     volume = site.create_volume(file="text")
@@ -406,49 +358,6 @@ def test_full_target_fails_the_copy_and_keeps_earlier_ones(site: Site) -> None:
     assert site.back_up(volume).bytes > 1 << 20
 
 
-@pytest.fixture
-def pod_cgroup() -> Iterator[tuple[str, Path]]:
-    uid, root = str(uuid.uuid4()), Path("/sys/fs/cgroup")
-    parent = (root / "freezer" if (root / "freezer").exists() else root) / f"volume-test-{uid[:8]}"
-    (cgroup := parent / f"pod{uid}").mkdir(parents=True)
-    yield uid, cgroup
-    waiting.eventually(lambda: cgroup.rmdir() or True, passing=(OSError,))
-    parent.rmdir()
-
-
-@pytest.mark.tier3
-def test_paused_copy_is_one_moment_of_a_writer_that_then_continues(
-    site: Site, pod_cgroup: tuple[str, Path]
-) -> None:
-    volume, (uid, cgroup) = site.create_volume(a="", z=""), pod_cgroup
-    path = site.path(volume)
-    (path / "m").write_bytes(os.urandom(8 << 20))
-    script = (
-        f"echo $$ >{cgroup}/cgroup.procs; for _ in $(seq 20000); do echo >>a; echo >>z; sleep 0.005; done"
-    )
-    with mounted(site, volume, uid), subprocess.Popen(["sh", "-c", script], cwd=path) as writer:
-        try:
-            assert site.back_up(volume).consistency == "live"
-            annotate(site, volume, {records.MODE: "pause"})
-            assert site.back_up(volume).consistency == "paused"
-            size = (path / "z").stat().st_size
-            waiting.eventually(lambda: (path / "z").stat().st_size > size, "the writer to continue")
-        finally:
-            writer.kill()
-    site.run(site.plan_restore(volume))
-    assert (path / "a").stat().st_size - (path / "z").stat().st_size in (0, 1)
-    assert not list(site.nodes["n1"].volumes.glob("paused-*"))
-
-
-@pytest.mark.tier3
-def test_copy_that_cannot_be_paused_is_still_made_and_warns(site: Site) -> None:
-    volume = site.create_volume(file="text")
-    annotate(site, volume, {records.MODE: "pause"})
-    with mounted(site, volume, str(uuid.uuid4())):
-        assert site.back_up(volume).consistency == "live"
-    assert "not crash-consistent" in records.failure_of(site.pv(volume)).reason
-
-
 @pytest.mark.tier3
 def test_huge_sparse_file_fails_its_own_copy_instead_of_running_for_days(site: Site) -> None:
     volume = site.create_volume()
@@ -460,3 +369,25 @@ def test_huge_sparse_file_fails_its_own_copy_instead_of_running_for_days(site: S
             site.back_up(volume)
     finally:
         mounts.unmount(str(site.path(volume)))
+
+
+@pytest.mark.tier3
+def test_volume_that_nearly_fills_its_disk_is_not_taken_for_a_sparse_one(site: Site) -> None:
+    volume = site.create_volume()
+    mounts.mount_tmpfs(str(site.path(volume)), 128 << 20)
+    try:
+        (site.path(volume) / "photos").write_bytes(os.urandom(120 << 20))
+        assert site.back_up(volume).bytes == 120 << 20
+    finally:
+        mounts.unmount(str(site.path(volume)))
+
+
+@pytest.mark.tier3
+def test_pruning_removes_the_data_of_a_run_that_made_no_snapshot(site: Site) -> None:
+    volume = site.create_volume()
+    (site.path(volume) / "large").write_bytes(os.urandom(1 << 20))
+    copy = site.back_up(volume)
+    for directory in ("copies", "snapshots"):
+        (repository(site, volume) / directory / copy.id).unlink()
+    client(site, "n1").prune(volume)
+    assert not list((repository(site, volume) / "data").glob("*/*"))

@@ -24,6 +24,7 @@ from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util, variable_expansion
 from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.probes import pauses
 from control_plane.node.kubelet.runtime import containers, probe_and_hook_actions
 
 log = logging.getLogger(__name__)
@@ -70,7 +71,7 @@ class ProbeManager:
     """Runs a task per probe.
 
     ``on_result`` receives a pod's UID when one of its results changes. hostNetwork pods are probed at the
-    first of ``host_ips``.
+    first of ``host_ips``. ``root_dir`` is the kubelet's.
     """
 
     def __init__(
@@ -81,7 +82,9 @@ class ProbeManager:
         record: containers.Record,
         on_result: Callable[[str], None],
         host_ips: tuple[str, ...] = (),
+        root_dir: str = "/var/lib/kubelet",
     ) -> None:
+        self._root_dir = root_dir
         self._action_runner = actions
         self._clock = clock
         self._task_group = group
@@ -249,8 +252,8 @@ class ProbeManager:
         probe: v1.Probe,
         host: str,
     ) -> bool | None:
-        """Returns whether the probe succeeded, or None if it could not be completed."""
-        result = "successful"
+        """Returns whether the probe succeeded, or None if it could not be completed or met a pause."""
+        result, started_at = "successful", self._clock.now().timestamp()
         event: tuple[str, str] | None = None
         try:
             await self._run_action_with_retries(container, container_status.id, probe, host)
@@ -262,6 +265,9 @@ class ProbeManager:
             event = "Unhealthy", f"probe failed: {error}"
         except probe_and_hook_actions.ActionWarned as warning:
             event = "ProbeWarning", f"probe warning: {warning}"
+        pod_directory = f"{self._root_dir}/pods/{meta.uid_of(pod)}"
+        if result != "successful" and pauses.was_paused_since(pod_directory, started_at):
+            return None
         if event is not None:
             reason, text = event
             path = pod_util.container_field_path(pod, container["name"])

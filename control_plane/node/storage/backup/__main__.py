@@ -12,7 +12,8 @@ from control_plane import GIT_VERSION
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet
 from control_plane.lib.volume_copies import messages, requests
-from control_plane.node.storage.backup import contents, copying, pausing, restoring, store
+from control_plane.node.storage import pausing
+from control_plane.node.storage.backup import contents, copying, restoring, store
 from control_plane.node.storage.backup import disk as disks
 
 FLAG_SET = FlagSet(
@@ -69,7 +70,7 @@ def main() -> None:
     os.umask(0o077)
     try:
         config = msgspec.json.decode(Path(values.get_string("config")).read_bytes(), type=store.Configuration)
-        pausing.thaw_leftovers(config.run_directory)
+        pausing.thaw_leftovers(config.path)
         if values.get_bool("request"):
             requests.answer(messages.NodeRequest, lambda request: handle(config, request))
         elif not values.get_bool("thaw"):

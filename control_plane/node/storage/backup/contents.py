@@ -24,6 +24,16 @@ def used_bytes(path: str) -> int:
     return total
 
 
+def apparent_bytes(path: str) -> int:
+    """Adds up the sizes of the files, with their holes. The sum is too low if a pod moves a directory."""
+    total = 0
+    with contextlib.suppress(OSError):
+        for entry in safe_remove.walk(path):
+            with contextlib.suppress(FileNotFoundError):
+                total += os.lstat(entry.name, dir_fd=entry.parent).st_size
+    return total
+
+
 def digest(path: str) -> str:
     """Returns a hash of everything that a restore must preserve. It does not depend on the order of entries.
 

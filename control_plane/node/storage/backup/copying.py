@@ -1,38 +1,19 @@
-"""Backs up volumes, and says truthfully how consistent each copy is."""
+"""Backs up volumes. A copy is of one moment or fails, unless its PVC asks for a live one."""
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import os
-import shutil
-import time
 from pathlib import Path
 
-import msgspec
-
 from control_plane.lib.files import safe_remove
-from control_plane.lib.volume_copies import messages, records, requests, restic
+from control_plane.lib.volume_copies import messages, records, requests
 from control_plane.lib.volume_copies.messages import VolumeError
+from control_plane.node.storage import pausing
 from control_plane.node.storage.backup import disk as disks
-from control_plane.node.storage.backup import pausing
+from control_plane.node.storage.backup import in_use, reading
 from control_plane.node.storage.backup import store as stores
 
 log = logging.getLogger(__name__)
-
-_MAX_DISK_SIZES = 2
-"""restic reads the holes of a sparse file too, so one tenant could keep it from the others' volumes."""
-
-
-class _Summary(msgspec.Struct, frozen=True):
-    snapshot_id: records.SnapshotId
-    total_bytes_processed: int = 0
-    data_added: int = 0
-
-
-class _FileError(msgspec.Struct, frozen=True):
-    item: str
-    error: dict[str, object] = {}
 
 
 def run_scheduled(config: stores.Configuration, disk: disks.Disk) -> bool:
@@ -130,77 +111,40 @@ def _copy(
     job: messages.Job,
     request: messages.Backup,
 ) -> tuple[records.Copy, str]:
-    """Returns the copy, and why it is not what the PVC asked for, if so."""
-    volume, problem = job.volume, job.policy.problem
-    source, repository = disk.existing_volume(volume), store.open(volume)
-    parent = repository.copies[-1] if repository.copies else None
-    consistency: records.Consistency = "live" if disks.mount_points(volume) else "idle"
-    if consistency == "live" and job.policy.mode == "pause":
-        try:
-            limit = store.pause_limit(volume)
-            source = pausing.clone_paused(disk, volume, config.cgroup_root, job.policy.pause_seconds, limit)
-            consistency = "paused"
-        except (VolumeError, OSError) as error:
-            problem = f"the last copy is not crash-consistent: {error}"
-    # A write through mmap need not change a file's times, so those of a live copy prove nothing.
-    is_parent_doubtful = parent is not None and parent.consistency != "idle"
-    reread = request.reread or consistency == "paused"
-    if consistency == "idle" and is_parent_doubtful and not reread:
-        # A move cannot afford to read everything twice, and compares the files itself.
-        consistency, reread = ("live", False) if request.for_move else ("idle", True)
+    """Returns the copy, and what is wrong with the PVC's annotations, if anything."""
+    volume, policy = job.volume, job.policy
+    path, repository = disk.existing_volume(volume), store.open(volume)
+    reader = reading.Reader(disk, store.restic(volume, repository), path)
+    last = repository.copies[-1] if repository.copies and not request.reread else None
+    any_parent = (last.base or last.id) if last else ""
+    # A write through mmap need not change a file's times, so those in other snapshots prove nothing.
+    parent = any_parent if last and (last.base or last.consistency == "idle") else ""
+    was_in_use = False
 
-    max_bytes = _MAX_DISK_SIZES * shutil.disk_usage(source).total
+    def is_in_use() -> bool:
+        nonlocal was_in_use
+        was_in_use = was_in_use or bool(disks.mount_points(volume))
+        return was_in_use
 
-    def watch(read_bytes: int) -> None:
-        nonlocal consistency
-        if read_bytes > max_bytes:
-            raise VolumeError(f"its sparse files are more than {_MAX_DISK_SIZES} times as large as the disk")
-        if consistency == "idle" and disks.mount_points(volume):
-            consistency = "live"
-
-    program = store.restic(volume, repository)
-    # restic also reports an error if the parent's data is missing, although it then stores the file again.
-    for base in ([] if reread or parent is None else [f"--parent={parent.id}"]) + ["--force"]:
-        started_at = time.time()
-        result = program.run(
-            *("backup", "--json", "--host=kubeforge", base, disks.DATA),
-            accept=(0, restic.INCOMPLETE, restic.FAILED),
-            prepare=disk.confinement(source, read_only=True),
-            tick=watch,
-        )
-        watch(0)
-        if result.code == restic.FAILED:
-            if parent and parent.id[:8] in result.stderr and base != "--force":  # Its snapshot is damaged.
-                continue
-            raise VolumeError(f"restic backup failed: {restic.summarize_errors(result)}")
-        if not result.code or (consistency == "live" and _only_files_changed(result, source, started_at)):
-            break
-    else:
-        raise VolumeError(f"restic cannot read some files: {restic.summarize_errors(result)}")
-    try:
-        summary = msgspec.json.decode(result.stdout.rstrip().rpartition("\n")[2], type=_Summary)
-    except msgspec.DecodeError as error:
-        raise VolumeError(f"restic did not report a snapshot: {error}") from error
+    # A move cannot afford to read everything twice, and compares the files itself.
+    may_be_live = policy.mode == "live" or request.for_move
+    consistency: records.Consistency = "live"
+    base = None
+    if request.for_move or (may_be_live and is_in_use()):
+        summary = reader.read_volume(any_parent, is_in_use)
+        consistency = "live" if is_in_use() or parent != any_parent else "idle"
+    elif not is_in_use():
+        summary = reader.read_volume(parent, is_in_use)
+        consistency = "live" if is_in_use() else "idle"
+    if consistency == "live" and not may_be_live:
+        pause = pausing.Pause(path, policy.pause_seconds, config.kubeconfig, config.cgroup_root)
+        summary, base = in_use.back_up(disk, reader, pause, parent)
+        consistency = "paused"
     report = messages.Report(
         id=summary.snapshot_id,
+        base=base or None,
         consistency=consistency,
         bytes=summary.total_bytes_processed,
-        added_bytes=summary.data_added,
+        added_bytes=reader.added_bytes,
     )
-    return store.commit(volume, report), problem
-
-
-def _only_files_changed(result: restic.Result, source: str, started_at: float) -> bool:
-    """Whether each file that restic missed was deleted or replaced meanwhile, which is normal."""
-    file_errors = []
-    for line in result.stderr.splitlines():
-        with contextlib.suppress(msgspec.DecodeError):
-            file_errors.append(msgspec.json.decode(line, type=_FileError))
-    for file_error in file_errors:
-        if "input/output error" in str(file_error.error) or file_error.error.get("Err") == 5:
-            return False
-        path = os.path.join(source, f"/{file_error.item}".partition(f"/{disks.DATA}/")[2])
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            if os.lstat(path).st_ctime < started_at - 1:
-                return False
-    return bool(file_errors)
+    return store.commit(volume, report), policy.problem

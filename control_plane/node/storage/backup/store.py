@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.client import config as client_config
-from control_plane.lib.volume_copies import messages, probe_tolerance, records, restic
+from control_plane.lib.volume_copies import messages, records, restic
 
 _CONNECT_SECONDS: Final = 15.0
 _CALL_SECONDS: Final = 300.0
@@ -50,13 +50,6 @@ class Store:
 
     def open(self, volume: str) -> messages.Repository:
         return msgspec.json.decode(self._request("POST", f"/{volume}/open"), type=messages.Repository)
-
-    def pause_limit(self, volume: str) -> probe_tolerance.PauseLimit | None:
-        response = self._request("POST", f"/{volume}/pause")
-        limit: probe_tolerance.PauseLimit | None = msgspec.json.decode(
-            response, type=probe_tolerance.PauseLimit | None
-        )
-        return limit
 
     def commit(self, volume: str, report: messages.Report) -> records.Copy:
         return msgspec.json.decode(self._request("POST", f"/{volume}/commit", report), type=records.Copy)

@@ -6,7 +6,7 @@ import datetime
 
 import pytest
 
-from control_plane.lib.volume_copies import probe_tolerance, records, retention
+from control_plane.lib.volume_copies import records, retention
 from tests.support.volume_copies import NOW, copy
 
 NIGHTLY = "30 3 * * *"
@@ -44,24 +44,9 @@ def test_copy_is_overdue_after_a_whole_period(schedule: str, hours: int, is_over
 )
 def test_volume_with_a_malformed_annotation_is_still_copied(annotations: dict[str, str]) -> None:
     policy = records.policy_of({"metadata": {"annotations": annotations}})
-    assert policy.mode == "live" and "must be" in policy.problem
+    assert policy.mode == "pause" and "must be" in policy.problem
 
 
-@pytest.mark.parametrize(
-    ("probes", "seconds"),
-    [
-        pytest.param({"readinessProbe": {"failureThreshold": 1}}, None, id="readiness"),
-        pytest.param({"livenessProbe": {"tcpSocket": {"port": 1}}}, 20, id="defaults"),
-        pytest.param({"livenessProbe": {"periodSeconds": 2, "timeoutSeconds": 3}}, 6, id="frequent"),
-        pytest.param({"livenessProbe": {"exec": {"command": ["true"]}, "timeoutSeconds": 9}}, 19, id="exec"),
-        pytest.param({"startupProbe": {"failureThreshold": 1}}, 0, id="startup"),
-    ],
-)
-def test_pause_ends_before_a_probe_restarts_a_container(
-    probes: dict[str, object], seconds: int | None
-) -> None:
-    volumes = [{"name": "data", "ephemeral": {}}]
-    pod = {"metadata": {"name": "db"}, "spec": {"initContainers": [probes], "volumes": volumes}}
-    limit = probe_tolerance.pause_limit([pod], "db-data")
-    assert limit == (None if seconds is None else probe_tolerance.PauseLimit(seconds, "db"))
-    assert probe_tolerance.pause_limit([pod], "other") is None
+def test_pods_are_paused_unless_the_pvc_asks_for_a_live_copy() -> None:
+    assert records.policy_of({}) == records.policy_of(None) == records.Policy(mode="pause")
+    assert records.policy_of({"metadata": {"annotations": {records.MODE: "live"}}}).mode == "live"

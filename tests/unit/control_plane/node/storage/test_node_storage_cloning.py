@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.component_base import subprocesses
-from control_plane.node.storage import copier, copies
+from control_plane.node.storage import cloning, copier, copies
 from control_plane.node.storage.directories import VolumeDirectories, VolumeInUse
 
 MEBI = 1 << 20
@@ -37,8 +37,7 @@ def test_volume_copy_preserves_links_holes_times_and_attributes(tmp_path: Path) 
         stream.seek(8 * MEBI)
         stream.write(b"end")
         stream.truncate(16 * MEBI)
-    instance = copier.Copier(MEBI)
-    instance.copy_tree(str(source), str(target))
+    used_bytes, _ = cloning.clone(str(source), str(target), MEBI, "")
     file = (target / "a/b/file").stat()
     assert (file.st_mode & 0o7777, file.st_mtime_ns, file.st_nlink) == (0o4640, 2, 2)
     assert (target / "a").stat().st_mtime_ns == 4
@@ -46,7 +45,7 @@ def test_volume_copy_preserves_links_holes_times_and_attributes(tmp_path: Path) 
     assert os.readlink(target / "link") == "/etc/hostname"
     assert (target / "pipe").is_fifo()
     assert (target / "sparse").read_bytes() == (source / "sparse").read_bytes()
-    assert 5000 <= instance.used_bytes < MEBI
+    assert 5000 <= used_bytes < MEBI
 
 
 def test_copy_does_not_follow_directory_swapped_for_symlink(
@@ -66,7 +65,7 @@ def test_copy_does_not_follow_directory_swapped_for_symlink(
         return stats
 
     monkeypatch.setattr(copier.os, "stat", swap)
-    copier.Copier(MEBI).copy_tree(str(source), str(target))
+    cloning.clone(str(source), str(target), MEBI, "")
     assert list(target.iterdir()) == []
 
 

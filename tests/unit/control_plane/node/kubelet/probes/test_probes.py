@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
-from control_plane.node.kubelet.probes import manager
+from control_plane.node.kubelet.probes import manager, pauses
 from control_plane.node.kubelet.runtime import probe_and_hook_actions
 from tests.support import builders
 
@@ -231,3 +232,31 @@ async def test_first_probe_is_not_run_at_container_start(kind: str, seconds: int
         results = dict(getattr(probes, kind))
         probes.forget("u")
     assert results == {"id-a": True}
+
+
+async def test_probes_that_fail_during_a_pause_for_a_volume_copy_do_not_count(tmp_path: Path) -> None:
+    clock, actions, events = FakeClock(), Actions(liveness=True, readiness=True), []
+    (directory := tmp_path / "pods/u").mkdir(parents=True)
+    async with asyncio.TaskGroup() as group:
+        probes = manager.ProbeManager(
+            actions,  # type: ignore[arg-type]
+            clock,
+            group,
+            lambda *event: events.append(event),
+            lambda _: None,
+            root_dir=str(tmp_path),
+        )
+        strict = {"failureThreshold": 1}
+        probes.reconcile(pod(liveness=strict, readiness=strict), running_pod_status(clock))
+        await clock.advance(6)
+        pauses.announce(str(directory), clock.now().timestamp() + 15)
+        actions.results = {"liveness": False, "readiness": False}
+        for _ in range(15):
+            await clock.advance(1)
+        during = (dict(probes.liveness_results), dict(probes.readiness_results), list(events))
+        for _ in range(10):  # The copier was killed, so it never announces the end.
+            await clock.advance(1)
+        after = (dict(probes.liveness_results), dict(probes.readiness_results))
+        probes.forget("u")
+    assert during == ({"id-a": True}, {"id-a": True}, [])
+    assert after == ({"id-a": False}, {"id-a": False})
