@@ -18,7 +18,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from kubeforge.config import families, kubelets, schema
+from kubeforge.config import backups, families, kubelets, schema
 from kubeforge.inventory import load, validate, validate_provisioned
 from scripts import settings_descriptions, settings_page
 
@@ -82,6 +82,8 @@ _REFINEMENTS: dict[str, Schema] = {
 def _schema_for_type(hint: Any) -> Schema:
     """Return the schema of a type."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if hint == backups.Schedule:
+        return {"anyOf": [_schema_for_type(str), {"enum": [False]}]}
     if origin is Annotated:
         meta = arguments[1]
         if meta.pattern:

@@ -30,11 +30,8 @@ all:
           ssh_from: [0.0.0.0/0]
           api_from: [0.0.0.0/0]
 
-      # Back up the cluster every night (UTC). Backups stay on the control plane unless you set a target.
-      backup:
-        schedule: "30 3 * * *"
-        # keep: 7
-        # target: operator:backups  # example: a directory on this computer; see docs/backup.md for S3
+      # Each control-plane machine keeps nightly backups of the cluster, unless you set a target.
+      # backup: {target: "operator:backups"}  # example: a directory on this computer; see docs/backup.md for S3
 
       # Download supported releases of etcd, containerd, runc and the CNI plugins.
       software:

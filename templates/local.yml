@@ -21,10 +21,6 @@ all:
       # An HA control plane needs etcd. `up` moves the data when you change this.
       datastore: sqlite
 
-      # Back up the cluster every night (UTC). Backups stay on this computer unless you set a target.
-      backup:
-        schedule: "30 3 * * *"
-
       # Let the sizes of PVCs add up to more than the disk, because charts often request more than they use.
       node_storage: {overcommit: true}
 

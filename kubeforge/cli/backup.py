@@ -128,7 +128,7 @@ def backup(
     if file.startswith(bucket.SCHEME):
         raise errors.ConfigError(
             [f"{file} is not a local file"],
-            hint="to back up to object storage, set backup.schedule and backup.target",
+            hint="to back up to object storage, set backup.target",
         )
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_converged(cluster_inventory, state)

@@ -10,8 +10,6 @@ from kubeforge.cli import common, schema
 from kubeforge.config import decode
 from kubeforge.inventory import conversion, example_addresses, load, model
 
-_NIGHTLY = "30 3 * * *"
-
 
 def refuse_to_overwrite(target: Path, *, force: bool) -> None:
     """Protect an existing file unless `force` is set.
@@ -71,7 +69,6 @@ def write(
     result = conversion.import_installer_file(kind, sources)
     if corefile is not None:
         conversion.add_corefile(corefile, result)
-    result.settings.setdefault("backup", {"schedule": _NIGHTLY})
     save_with_schema(target, result.to_yaml(f"{source.name} of {kind}"))
     common.console.print(f"Wrote {target} from {source}.", soft_wrap=True, markup=False)
     _print_section("Not imported:", result.unsupported_lines())

@@ -12,7 +12,8 @@ import typer
 from kubeforge import api_session
 from kubeforge.cli import common, output, volume_actions
 from kubeforge.config import decode
-from kubeforge.inventory import model
+from kubeforge.inventory import applied, model
+from kubeforge.operations.backup import scheduled
 from kubeforge.operations.effects import guard
 from kubeforge.operations.membership import stage
 from kubeforge.stages.builtin_objects import drain, volume_losses
@@ -110,6 +111,9 @@ def remove(
                 after_drain=move_new_volumes,
             )
             active_session.publish(cluster_inventory.settings.name, new=False)
+            if removed_names or any(member.roles != ("workers",) for member in to_remove):
+                running = applied.as_applied(connected_inventory, state)
+                warnings = [*warnings, *scheduled.back_up_after_change(running, state, view.step)]
         finally:
             view.close()
     for warning in warnings:

@@ -11,9 +11,12 @@ import msgspec
 from control_plane.lib import cron
 from control_plane.lib.s3 import bucket, signature
 
+DEFAULT_SCHEDULE = "30 3 * * *"
 DEFAULT_DIRECTORY = "/var/backups/kubeforge"
 ADMIN_HOST_PREFIX = "operator:"
 """The prefix of a target on the admin host."""
+Schedule = Annotated[str, msgspec.Meta(title="schedule")]
+"""Decoded as empty for `off`, also without quotes, which YAML reads as false."""
 _DAYS = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
 _SPAN = re.compile(r"(\d+)([mhd])")
 
@@ -40,14 +43,14 @@ class ObjectStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
 class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of scheduled backups.
 
-    `schedule` is a five-field cron expression in UTC or an interval; empty disables backups. `keep` is the
-    number to retain. `target` is a directory on the control-plane machines, `s3://bucket/prefix`, or
+    `schedule` is a five-field cron expression in UTC or an interval, and empty if backups are off. `keep`
+    is the number to retain. `target` is a directory on the control-plane machines, `s3://bucket/prefix`, or
     `operator:directory` on the admin host.
     """
 
-    schedule: str = ""
+    schedule: Schedule = DEFAULT_SCHEDULE
     """When to take [backups](backup.md#scheduled-backups): a five-field cron expression in UTC (`30 3 * *
-    *`), or an interval that divides an hour or a day evenly (`6h`). Disabled if empty."""
+    *`), or an interval that divides an hour or a day evenly (`6h`). `off` disables them."""
     keep: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 7
     """How many backups to keep in object storage, in the admin host's directory, or on each machine."""
     target: str = DEFAULT_DIRECTORY
@@ -174,7 +177,7 @@ def validate_settings(settings: BackupSettings) -> Iterator[tuple[str, str]]:
         except ValueError as error:
             yield "schedule", str(error)
     if settings.volumes and not settings.schedule:
-        yield "volumes", "volumes are copied on the schedule of the backups; set backup.schedule too"
+        yield "volumes", "volumes are copied on the schedule of the backups; remove `schedule: off`"
     if settings.volumes and settings.admin_host_directory:
         yield (
             "volumes",

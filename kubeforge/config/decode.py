@@ -13,7 +13,7 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from kubeforge.config import families, misplaced_keys
+from kubeforge.config import backups, families, misplaced_keys
 
 S = TypeVar("S", bound=msgspec.Struct)
 LocateKey = Callable[[tuple[str, ...]], str]
@@ -70,6 +70,8 @@ def _coerce_to_type(value: Any, target_type: Any) -> Any:
     Ansible treats `port: "6443"` and `port: 6443` alike. Floats do not become strings, because 1.30 would
     become 1.3.
     """
+    if target_type == backups.Schedule and str(value).strip().lower() in ("off", "false"):
+        return ""
     if typing.get_origin(target_type) is Annotated:
         target_type = typing.get_args(target_type)[0]
     if isinstance(value, dict) and typing.get_origin(target_type) is dict:

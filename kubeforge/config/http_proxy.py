@@ -1,4 +1,4 @@
-"""The HTTP proxy that apt and containerd use on the machines: the key `http_proxy`."""
+"""The HTTP proxy that apt, containerd and backups use on the machines: the key `http_proxy`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class HttpProxySettings(msgspec.Struct, frozen=True, kw_only=True):
     """Proxy settings. `url` is used for all requests, unless `https_url` is set for HTTPS."""
 
     url: str = ""
-    """The [proxy for apt and containerd](install.md#http-proxy), such as `http://proxy.example.org:3128`."""
+    """The [proxy for apt, containerd and backups in S3](install.md#http-proxy), such as `http://proxy.example.org:3128`."""
     https_url: str = ""
     """The proxy for HTTPS requests, if it is not `url`."""
     username: str = ""

@@ -136,7 +136,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     pki: pki.PkiSettings = pki.PkiSettings()
     """The key algorithm and the lifetimes of certificates."""
     backup: backups.BackupSettings = backups.BackupSettings()
-    """Scheduled backups. They are off without a schedule."""
+    """Scheduled backups. By default, each control-plane machine keeps those of seven nights."""
     images: images.ImageSettings = images.ImageSettings()
     """The images that KubeForge itself uses, and archives to import."""
     logs: logs.LogSettings = logs.LogSettings()

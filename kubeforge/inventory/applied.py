@@ -165,6 +165,14 @@ def hold_back(
     return result
 
 
+def as_applied(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+    """Return the inventory without its pending edits, as far as they are recorded and can be held back."""
+    if record := read(state):
+        with contextlib.suppress(errors.StateError):
+            return hold_back(record, inventory, state)
+    return inventory
+
+
 def _with_taints(
     inventory: model.Inventory, taints: Mapping[str, tuple[Mapping[str, str], ...]]
 ) -> model.Inventory:

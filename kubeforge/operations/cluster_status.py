@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 from collections.abc import Iterator
 from typing import Any
@@ -22,7 +21,8 @@ from kubeforge.operations import (
     service_health,
     users,
 )
-from kubeforge.operations.backup import etcd_health, locations
+from kubeforge.operations.backup import etcd_health
+from kubeforge.operations.backup import health as backup_health
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.effects import stranded_pods
 from kubeforge.operations.membership import removal_plan
@@ -75,6 +75,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     services: dict[str, service_health.Report] = {}
     unfinished: tuple[journal.Entry, ...] = ()
     volumes: tuple[volume_listing.Volume, ...] = ()
+    backups: backup_health.Report = backup_health.Report()
 
     @property
     def nodes(self) -> dict[str, verify.NodeInfo]:
@@ -123,9 +124,17 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     progress = adoption_status.read_progress(state)
     versions = {name: reported_status.versions for name, reported_status in statuses.items()}
     reachable_names = [name for name, machine in statuses.items() if not machine.problem]
-    services = _check_services(connected_inventory, reachable_names, state, api)
+    releases = {name: statuses[name].release for name in reachable_names}
+    with fan_out.background(lambda: backup_health.check(connected_inventory, state, releases)) as checking:
+        services = _check_services(connected_inventory, reachable_names, state, api)
+    backup_report = checking.result()
     findings = [] if api.problem or progress else _feature_findings(inventory, api, services)
-    findings = _without_pending_edits(findings, inventory, state)
+    findings = [
+        finding
+        for finding in _without_pending_edits(findings, inventory, state)
+        # Earlier releases had no schedule by default.
+        if finding.check != "backup-schedule" or finding.machine not in backup_report.unchecked
+    ]
     expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
     expired_certs = tuple(
         diagnosis.expired_certificates([*expiries, *expiry_report.admin_certificate_expiry(state)], now)
@@ -148,7 +157,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         problems += api.stranded.problems
         problems += (str(finding) for finding in findings if not finding.is_warning)
         problems += _csi_driver_problems(inventory, api)
-    running, down = _as_applied(inventory, state), statuses.keys() - reachable_names
+    running, down = applied.as_applied(inventory, state), statuses.keys() - reachable_names
     copies = volume_listing.with_copies(running, state, api.volumes, now, down)
     problems += volume_listing.problems(copies.volumes)
     unfinished = journal.read(state)
@@ -158,6 +167,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         public_ports.Findings() if unfinished else _check_paths(connected_inventory, state, api, services)
     )
     problems += (*outside.problems, *map(str, interrupted), *last_failure.problems(state))
+    problems += backup_report.problems
     status = Status(
         inventory=connected_inventory,
         machines=statuses,
@@ -168,8 +178,10 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         services=services,
         unfinished=unfinished,
         volumes=copies.volumes,
+        backups=backup_report,
         notes=(
-            *_backup_status_lines(inventory, api),
+            *backup_report.notes,
+            *_backup_status_lines(api),
             *volume_listing.last_copy_lines(copies.volumes, running.settings.backup),
             *differences,
             *(() if unfinished else _partly_applied_inventory(state)),
@@ -192,6 +204,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *api.stranded.warnings,
             *api.warnings,
             *copies.warnings,
+            *backup_report.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
             *base_tree.update_notes(inventory, state, now),
         ),
@@ -274,13 +287,6 @@ def _feature_findings(
     ]
 
 
-def _as_applied(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
-    if last_run := applied.read(state):
-        with contextlib.suppress(errors.StateError):
-            return applied.hold_back(last_run, inventory, state)
-    return inventory
-
-
 def _check_paths(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -288,7 +294,7 @@ def _check_paths(
     reports: dict[str, service_health.Report],
 ) -> public_ports.Findings:
     """Test the traffic between nodes and from the admin host, as the last `up` has set it up."""
-    inventory = _as_applied(inventory, state)
+    inventory = applied.as_applied(inventory, state)
     api_servers = (report.services.get("kube-apiserver") for report in reports.values())
     causes = []
     if api.problem and any(service and not service.problem for service in api_servers):
@@ -326,7 +332,7 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
     return ApiStatus(
         await verify.list_nodes(api),
         credentials,
-        await backups.read_last_backup(api),
+        await backups.read_manual_backup(api),
         rows,
         stranded=await stranded_pods.find(api),
         warnings=(*await dns_policies.find_warnings(api, inventory), *await failed_pods.find_warnings(api)),
@@ -358,24 +364,9 @@ def _missing_default_settings(inventory: model.Inventory, state: states.ClusterS
         yield "API servers do not verify kubelets yet; the next `kubeforge up` turns that on."
 
 
-def _backup_status_lines(inventory: model.Inventory, api: ApiStatus) -> Iterator[str]:
-    last_backup, directory = api.backup, locations.local_directory(inventory)
-    if api.nodes:
-        summary = (
-            f"{last_backup.time} by {last_backup.operator}, {last_backup.file}"
-            if last_backup and last_backup.time
-            else "none known"
-        )
-        yield f"Last backup: {summary}"
-    if (
-        last_backup
-        and directory
-        and ":/" in last_backup.file
-        and not (directory / last_backup.file.rpartition("/")[2]).exists()
-    ):
-        yield f"It is not in {directory} yet; fetch it with: kubeforge backup --fetch"
-    if last_backup is not None and last_backup.failed:
-        yield f"The backup of {last_backup.failed} failed: {last_backup.reason}"
+def _backup_status_lines(api: ApiStatus) -> Iterator[str]:
+    if api.backup:
+        yield f"Last manual backup: {api.backup.time} by {api.backup.operator}, {api.backup.file}"
 
 
 def status_document(status: Status) -> dict[str, Any]:
@@ -402,7 +393,8 @@ def status_document(status: Status) -> dict[str, Any]:
             for expiry in sorted(expiry for machine in status.machines.values() for expiry in machine.endings)
         ],
         "users": [{"name": credential.user, "expires": credential.expires} for credential in api.credentials],
-        "last_backup": api.backup,
+        "last_backup": status.backups.last or api.backup,
+        "backups": status.backups.files,
         "volume_backups": status.volumes,
         "unfinished": [
             {

@@ -12,7 +12,7 @@ from kubeforge.inventory import clouds, members, model
 from kubeforge.stages.base_tree import contents
 from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.converge import ansible, programs
+from kubeforge.stages.converge import ansible, backups, programs
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
@@ -51,6 +51,7 @@ def prepare_admin_host(
     ansible.create_ssh_control_directory(state)
     if settings.backup.schedule:
         encryption.read_passphrase()
+        backups.require_usable_storage(inventory, state)
     if settings.backup.volumes:
         volume_keys.require_passphrase(state)
     pki.check_cas(inventory, state, now)

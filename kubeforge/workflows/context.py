@@ -81,6 +81,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     webhooks: tuple[Webhook, ...] = ()
     webhooks_removed: int = 0
     extensions: addon_stage.Result = addon_stage.Result()
+    backups: tuple[str, ...] = ()
     follow_ups: tuple[str, ...] = ()
     times: tuple[tuple[str, float], ...] = ()
 

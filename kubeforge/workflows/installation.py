@@ -12,6 +12,7 @@ import msgspec
 from kubeforge import errors, fan_out, waiting
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
+from kubeforge.operations.backup import scheduled
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials, deleted_nodes
 from kubeforge.operations.membership import stage as membership
@@ -440,3 +441,11 @@ def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:
     for warning in (*result.notes, *dns_warnings):
         context.reporter.note(f"warning: {warning}")
     return update_outcome(outcome, extensions=result)
+
+
+def back_up(context: Context, outcome: Outcome) -> Outcome:
+    """Take a backup, unless the target has a recent one of these control-plane machines and keys."""
+    files = scheduled.take_due_backups(
+        outcome.inventory, context.state, context.reporter.step, context.scope.limit
+    )
+    return update_outcome(outcome, backups=tuple(files))

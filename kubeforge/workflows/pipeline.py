@@ -184,6 +184,12 @@ STAGES = (
         installation.reconcile_addons,
         lambda outcome: f"{_pluralize(len(outcome.extensions.changes), 'object')} changed",
     ),
+    Stage(
+        "backup",
+        installation.back_up,
+        lambda outcome: ", ".join(outcome.backups) or "none is due",
+        needed=lambda outcome: bool(outcome.inventory.settings.backup.schedule),
+    ),
 )
 ALIASES = {
     "read": "prepare",

@@ -12,7 +12,7 @@ from control_plane.client.responses import ObjectList
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import api_session, errors
 from kubeforge.inventory import applied, members, model
-from kubeforge.operations.backup import lost_datastore, restore_preparation
+from kubeforge.operations.backup import lost_datastore, restore_preparation, scheduled
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.backup.carry import plan as carry
 from kubeforge.operations.effects import report
@@ -176,6 +176,8 @@ def run(
             raise
         if has_copies:
             volume_recovery.restore_missing_volumes(context, inventory, new_names)
+        for warning in scheduled.back_up_after_change(inventory, state, view.step) if setup.installs else ():
+            view.note(f"warning: {warning}")
     except KeyboardInterrupt as error:
         raise _Interrupted("interrupted", hint=_RESTORED_HINT) from error
     except OSError as error:

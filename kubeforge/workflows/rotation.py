@@ -17,8 +17,9 @@ from control_plane.lib.tls import certificates
 from kubeforge import api_session, errors, progress, waiting
 from kubeforge.inventory import applied, members, model
 from kubeforge.operations import credential_renewal, users
-from kubeforge.operations.backup import key_checks
+from kubeforge.operations.backup import key_checks, scheduled
 from kubeforge.operations.membership import removal_plan
+from kubeforge.stages.converge import backups
 from kubeforge.stages.pki import adopted_encryption, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
@@ -82,7 +83,7 @@ def plan(
                 "the last kubeforge up did not finish on all machines, so edits of the inventory are pending",
                 hint="nothing was changed; run kubeforge up first, without --limit and --until",
             )
-    return Plan(
+    planned = Plan(
         target=target,
         inventory=provisioning.with_connections(held_back.inventory, state),
         rotations=_build_rotations(target, held_back.inventory, state, supplied_ca, now),
@@ -90,6 +91,9 @@ def plan(
         warnings=held_back.warnings,
         is_urgent=is_urgent,
     )
+    if planned.key_rotation:
+        backups.require_usable_storage(held_back.inventory, state, rotates_key=True)
+    return planned
 
 
 def run(context: pipeline.Context, planned: Plan) -> list[str]:
@@ -120,6 +124,7 @@ def run(context: pipeline.Context, planned: Plan) -> list[str]:
         rotation.remove_old_key()
     pipeline.run(context, inventory, pending_edits.role_stages("verify"))
     _distrust_removed_cas(inventory, state, rotations)
+    messages += (f"warning: {text}" for text in scheduled.back_up_after_change(inventory, state, view.step))
     applied.amend(state, inventory)
     cleanup_marker.mark_finished()
     state.publish()

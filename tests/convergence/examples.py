@@ -128,19 +128,7 @@ FEATURES = {
             "logs.disk": "100Mi",
         }
     ),
-    "backup": Feature(
-        {
-            "backup.schedule": "0 3 29 2 *",
-            "backup.keep": 3,
-            "backup.target": "s3://walk/backups",
-            "backup.s3.endpoint": f"https://{PREFIX}.2:19000",
-            "backup.s3.region": "eu-west-1",
-            "backup.s3.path_style": True,
-            "backup.s3.access_key": "example",
-            "backup.s3.secret_key": "example",
-            "backup.s3.ca": CA_CERTIFICATE,
-        }
-    ),
+    "backup": Feature({"backup.schedule": "0 3 29 2 *", "backup.keep": 3}),
     "containerd": Feature(
         {
             "registries": {
@@ -265,6 +253,8 @@ EXEMPT = {
     "dns.address": "Running pods keep their name server, so it cannot be changed with a workload.",
     "node_storage.enabled": "The workload has a volume. The short walk checks the refusal and the removal.",
     "node_storage.path": "The workload has a volume. The short walk checks the refusal.",
+    "backup.target": "Backups stay in every directory that has been the target.",
+    "backup.s3.": "`up` needs a passphrase and a server for it; tests/e2e/test_backup.py has both.",
     "backup.volumes": "It needs a passphrase and a mirror; `make test-volumes` turns it on and off.",
     "volume_tools": "Its packages stay on purpose, because mounted volumes may need them.",
     "pki.algorithm": "It applies only to new keys, and existing ones stay on purpose.",

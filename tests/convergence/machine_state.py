@@ -47,6 +47,8 @@ DATA = (
         "/var/lib/kubeforge/volumes",
         "/var/lib/kubeforge/state",
         "/var/lib/kubeforge/cluster-dns",
+        "/var/lib/kubeforge/cluster-backup",
+        "/var/backups/kubeforge",
         "/var/log/*",
         "/run/containerd",
         "/run/netns",

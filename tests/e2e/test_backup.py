@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -46,6 +47,15 @@ def test_restore_recovers_deleted_objects(cluster: Cluster, namespace: str, tmp_
     )
     cluster.kubeforge("status")
     cluster.kubeforge("plan", seconds=300)
+
+
+def test_every_control_plane_machine_has_a_backup_and_status_notices_its_loss(cluster: Cluster) -> None:
+    cluster.on("cp2", "rm /var/backups/kubeforge/*.tar")
+    assert "no backup in /var/backups/kubeforge on cp2" in cluster.kubeforge("status", expect=8).stdout
+    cluster.up()
+    files = json.loads(cluster.kubeforge("status", "-o", "json").stdout)["backups"]
+    assert sorted(file.partition(":")[0] for file in files) == ["cp1", "cp2", "cp3"]
+    assert "is intact" in cluster.kubeforge("backup", "--verify", files[1]).stdout
 
 
 def test_restore_rejects_invalid_backup_without_stopping_cluster(cluster: Cluster, tmp_path: Path) -> None:
@@ -116,7 +126,7 @@ def test_s3_backup_restores_applications_into_new_cluster_with_new_keys(
     volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "local"}, "spec": local}
     single_node_cluster.apply(volume, namespace="default")
     single_node_cluster.on("node1", "systemctl start cluster-backup")  # as its timer does
-    (saved,) = single_node_cluster.kubeforge("backup", "--list").stdout.split()
+    _, saved = single_node_cluster.kubeforge("backup", "--list").stdout.split()  # `up` took the first.
     assert f"by node1, {saved}" in single_node_cluster.kubeforge("status").stdout
     credentials_path = "/etc/kubernetes/pki/backup-store.json"
     assert single_node_cluster.on("node1", f"stat -c %a:%U {credentials_path}").strip() == "600:root"

@@ -25,7 +25,11 @@ _VARYING = re.compile(
 )
 _RANDOM_UID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _REPLACED_VOLUME = re.compile(r"replaced-(pvc-[\w-]{36})-[\d-]+")
-_IGNORED_FILES = re.compile(r"^(run|tmp|etc/kubeforge/state|var/lib/kube-apiserver)/")
+_IGNORED_FILES = re.compile(
+    r"^(run|tmp|etc/kubeforge/state|var/lib/kube-apiserver|var/backups/kubeforge"
+    r"|var/lib/kubeforge/cluster-backup)/"
+)
+"""`status` judges the backups."""
 
 
 def keys_in(directory: Path) -> frozenset[str]:

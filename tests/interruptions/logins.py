@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from tests.interruptions import effects, end_state, processes, programs, volumes
+from tests.interruptions import backups, effects, end_state, processes, programs, volumes
 from tests.interruptions.machines import DATASTORE, UNITS, Machine
 
 CONNECTION_BROKE = 255
@@ -71,7 +71,7 @@ class Logins:
             os._exit(processes.HARNESS_ERROR)
         return 0
 
-    def _run_script(self, machine: Machine, command: str, stdin: bytes) -> str:
+    def _run_script(self, machine: Machine, command: str, stdin: bytes) -> str | bytes:
         script = command.removeprefix("sh -c '").removesuffix("'").replace("'\"'\"'", "'")
         script = re.sub(r'^export PATH="[^"]*"; ', "", script)
         with self._writes.lock:
@@ -212,7 +212,12 @@ def _restart(machine: Machine, match: re.Match[str], stdin: bytes) -> str:
     return "restarted\n" if "echo restarted" in match.string else ""
 
 
-_READS: dict[str, Callable[[Machine, re.Match[str]], str]] = {
+_READS: dict[str, Callable[[Machine, re.Match[str]], str | bytes]] = {
+    r"/cluster-backup (--list .*); fi; ls (\S+)": backups.describe_target,
+    r"^(?:\[ ! -e \S+ \] \|\| ls -A|ls) (/var/backups\S*)": lambda machine, match: backups.list_directory(
+        machine, match[1]
+    ),
+    r"^cat -- (/var/backups\S*)$": lambda machine, match: machine.path(match[1]).read_bytes(),
     "os_version=": _facts,
     r"^cd (\S+) && for file in ([^;]+); do .*base64 -w0": _read_files,
     r"^systemctl is-active ([\w. -]+)\n": _status,
@@ -231,6 +236,7 @@ _READS: dict[str, Callable[[Machine, re.Match[str]], str]] = {
 }
 _WRITES: dict[str, Callable[[Machine, re.Match[str], bytes], str | None]] = {
     rf"mv /{_ARCHIVES}/.new (\S+)": _publish_state,
+    r"cluster-backup && echo (\w+) >setup": backups.back_up,
     r"mv \.kube-proxy\.conf\.new (\S+)": _replace_kubeconfig,
     f"f=/{volumes.KEYS}; cat": _write_volume_keys,
     "^rm -f /var/lib/kubelet/pki/kubelet-client-": _delete_kubelet_certificate,

@@ -91,6 +91,8 @@ def test_killed_operation_of_release_0_6_ends_as_if_it_had_finished(
         found = end_state(older, site)
         if operation == "service-cidr":  # This release took part in it, so it cannot be rolled back.
             assert found.pop("state files/_journal/lasting-change.json")
+        if operation == "rotate-encryption":  # That release deletes the old key.
+            assert found.pop("state pki/encryption-retired.yaml")
         assert [*cases.differences(expected, found), *site.cluster.violations()] == []
 
 

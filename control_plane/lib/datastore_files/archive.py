@@ -16,23 +16,32 @@ import io
 import os
 import tarfile
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, BinaryIO, Final
 
 import msgspec
 
-from control_plane.lib.datastore_files import entries
+from control_plane.api import meta
+from control_plane.lib.datastore_files import encryption_at_rest, entries
+from control_plane.lib.datastore_files import keys as at_rest
 from control_plane.lib.files import atomic_write
 
 FORMAT: Final = 1
 _MANIFEST, _DATA, _KEYS = "manifest.json", "data", "keys.vault"
 _CHUNK: Final = 1 << 20
+_MAX_SAMPLES, _MAX_SAMPLE_BYTES = 16, 8 << 10
+HEAD_BYTES: Final = 256 << 10
+"""The manifest and the header of the data are within this many bytes from the start."""
 _TAR_MAGIC: Final = (slice(257, 262), b"ustar")
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """Backup metadata. ``time`` is RFC 3339 UTC, ``store`` is etcd or sqlite, ``sha256`` covers the data."""
+    """Backup metadata. ``time`` is RFC 3339 UTC, ``store`` is etcd or sqlite, ``sha256`` covers the data.
+
+    A scheduled backup also names its ``machine``, and the ``setup`` of ``listing.SETUP_FILE``. Its
+    ``samples`` have an encrypted entry for each key, and so show quickly whether it can be decrypted.
+    """
 
     format: int = FORMAT
     cluster: str = ""
@@ -40,6 +49,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     release: str = ""
     store: str = ""
     sha256: str = ""
+    machine: str = ""
+    setup: str = ""
+    samples: dict[str, bytes] = {}
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -64,6 +76,49 @@ def open_backup(path: Path) -> Iterator[Backup]:
         file.seek(0)
         with tempfile.TemporaryDirectory(prefix="backup-", dir=scratch_directory()) as directory:
             yield _unpack_backup(file, Path(directory, _DATA))
+
+
+def select_samples(stored: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
+    """Returns the first small entry of each encryption key, which the entry's prefix names."""
+    samples: dict[tuple[bytes, ...], tuple[str, bytes]] = {}
+    for key, value in stored:
+        is_local = value.startswith(encryption_at_rest.ENCRYPTED_PREFIX) and not value.startswith(
+            at_rest.KMS_PREFIX
+        )
+        if is_local and len(value) <= _MAX_SAMPLE_BYTES and len(samples) < _MAX_SAMPLES:
+            samples.setdefault(tuple(value.split(b":", 5)[:5]), (key, value))
+    return dict(samples.values())
+
+
+def inspect(file: BinaryIO, size: int, *, checks_data: bool) -> Manifest:
+    """Returns the manifest of a complete backup of ``size`` bytes, without unpacking it.
+
+    Unless it ``checks_data``, ``file`` may end after ``HEAD_BYTES``.
+
+    Raises: entries.Damaged; OSError.
+    """
+    try:
+        with tarfile.open(fileobj=file, mode="r:") as tar:
+            first, second = tar.next(), tar.next()
+            if not (first and second) or (first.name, second.name) != (_MANIFEST, _DATA):
+                raise entries.Damaged(f"it does not begin with {_MANIFEST} and {_DATA}")
+            manifest_file, data_file = tar.extractfile(first), tar.extractfile(second)
+            if not (manifest_file and data_file) or second.offset_data + second.size > size:
+                raise entries.Damaged("it is incomplete")
+            manifest = msgspec.json.decode(manifest_file.read(HEAD_BYTES), type=Manifest)
+            meta.parse_time(manifest.time)
+            if checks_data and _sha256(data_file) != manifest.sha256:
+                raise entries.Damaged("its checksum does not match")
+            return manifest
+    except (tarfile.TarError, ValueError, msgspec.DecodeError) as error:
+        raise entries.Damaged(str(error)) from error
+
+
+def _sha256(file: IO[bytes]) -> str:
+    total = hashlib.sha256()
+    while chunk := file.read(_CHUNK):
+        total.update(chunk)
+    return total.hexdigest()
 
 
 def has_keys(path: Path) -> bool:
@@ -119,11 +174,8 @@ def _copy_and_hash(part: IO[bytes], target: Path) -> str:
 
 def write(target: Path, manifest: Manifest, data: Path, keys: bytes) -> None:
     """Atomically writes a backup of a datastore file that only its owner can read."""
-    total = hashlib.sha256()
     with data.open("rb") as file:
-        while chunk := file.read(_CHUNK):
-            total.update(chunk)
-    manifest = msgspec.structs.replace(manifest, store=entries.datastore_kind(data), sha256=total.hexdigest())
+        manifest = msgspec.structs.replace(manifest, store=entries.datastore_kind(data), sha256=_sha256(file))
     partial_path = target.with_name(f".{target.name}.partial")
     try:
         partial_path.unlink(missing_ok=True)

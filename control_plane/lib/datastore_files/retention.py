@@ -10,13 +10,30 @@ from __future__ import annotations
 import datetime
 import re
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from control_plane.api import meta
 from control_plane.lib.datastore_files.history import History
 
+SAME_RUN: Final = datetime.timedelta(seconds=40)
+"""The machines' backups of one run are at most this far apart. Runs start at most once a minute."""
+
 
 def backup_file_name(cluster: str, time: datetime.datetime) -> str:
     return f"{cluster}-{time:%Y%m%d-%H%M%S}.tar"
+
+
+def time_of(name: str) -> datetime.datetime:
+    """Returns the time in a backup's name, or the earliest time if that is not a date."""
+    try:
+        return datetime.datetime.strptime(name[-19:], "%Y%m%d-%H%M%S.tar").replace(tzinfo=datetime.UTC)
+    except ValueError:
+        return datetime.datetime.min.replace(tzinfo=datetime.UTC)
+
+
+def partial_prefix(cluster: str) -> str:
+    """Returns how the names of directories with unfinished backups begin. The next run deletes them."""
+    return f".{cluster}.partial-"
 
 
 def backups_of(cluster: str, names: Iterable[str]) -> list[str]:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree
 
 import msgspec
@@ -58,7 +58,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     """A location in object storage (``s3://bucket/prefix``) and its connection settings.
 
     ``endpoint`` is empty for AWS. ``ca`` is a PEM bundle, or empty for the system CAs. ``path_style`` puts
-    the bucket in the path instead of the hostname.
+    the bucket in the path instead of the hostname. ``proxy`` is an HTTP proxy's URL, with any credentials.
     """
 
     url: str
@@ -67,6 +67,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     path_style: bool = False
     ca: str = ""
     credentials: signature.Credentials = signature.Credentials()
+    proxy: str = ""
 
 
 def split_url(url: str) -> tuple[str, str]:
@@ -100,8 +101,14 @@ class Bucket:
     """
 
     def __init__(
-        self, location: Location, *, part: int = PART_BYTES, pause: Callable[[float], None] = time.sleep
+        self,
+        location: Location,
+        *,
+        part: int = PART_BYTES,
+        pause: Callable[[float], None] = time.sleep,
+        timeout: float = _TIMEOUT,
     ) -> None:
+        self._timeout = timeout
         self._location, self._part_size_bytes, self._sleep = location, part, pause
         self._prefix = split_url(location.url)[1]
         self._scheme, self._host, self._base_path = request_endpoint(location)
@@ -227,10 +234,11 @@ class Bucket:
                 return operation()
             except (OSError, http.client.HTTPException, _TransientError) as error:
                 if pause_seconds is None or isinstance(error, ssl.SSLCertVerificationError):
+                    route = " through the proxy" if self._location.proxy else ""
                     reason = (
                         error
                         if isinstance(error, _TransientError)
-                        else f"{self._host}: {_error_reason(error)}"
+                        else f"{self._host}{route}: {_error_reason(error)}"
                     )
                     status = error.status if isinstance(error, _TransientError) else 0
                     raise StoreError(f"{self._location.url}: {reason}", status) from error
@@ -259,6 +267,8 @@ class Bucket:
         headers = signature.signed_headers(
             method, path, query_string, base_headers, body, location.region, location.credentials, now
         )
+        if location.proxy and self._scheme == "http":
+            path, headers = f"http://{self._host}{path}", headers | _proxy_headers(location.proxy)
         with closing(self._open_connection()) as connection:
             with suppress(BrokenPipeError, ConnectionResetError):  # The server rejected the request early.
                 connection.request(method, f"{path}?{query_string}" if query_string else path, body, headers)
@@ -268,9 +278,16 @@ class Bucket:
             yield response
 
     def _open_connection(self) -> http.client.HTTPConnection:
-        if self._scheme == "http":
-            return http.client.HTTPConnection(self._host, timeout=_TIMEOUT)
-        return http.client.HTTPSConnection(self._host, timeout=_TIMEOUT, context=self._tls_context)
+        proxy = urlsplit(self._location.proxy)
+        host = proxy.netloc.rpartition("@")[2] or self._host
+        if self._scheme == "http" and proxy.scheme != "https":
+            return http.client.HTTPConnection(host, timeout=self._timeout)
+        if proxy.scheme == "http" and not proxy.port:
+            host += ":80"
+        connection = http.client.HTTPSConnection(host, timeout=self._timeout, context=self._tls_context)
+        if proxy.scheme and self._scheme == "https":
+            connection.set_tunnel(self._host, headers=_proxy_headers(self._location.proxy))
+        return connection
 
     @functools.cached_property
     def _tls_context(self) -> ssl.SSLContext:
@@ -293,6 +310,14 @@ class Bucket:
         if response.status >= http.HTTPStatus.INTERNAL_SERVER_ERROR or response.status in (408, 429):
             return _TransientError(text, response.status)
         return StoreError(f"{self._location.url}: {text}", response.status)
+
+
+def _proxy_headers(proxy: str) -> dict[str, str]:
+    url = urlsplit(proxy)
+    if not url.username:
+        return {}
+    login = f"{unquote(url.username)}:{unquote(url.password or '')}"
+    return {"proxy-authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
 
 
 def _error_message(error: ElementTree.Element) -> str:

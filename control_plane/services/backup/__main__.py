@@ -1,4 +1,4 @@
-"""Entry point of cluster-backup, which performs one scheduled run as root."""
+"""Entry point of cluster-backup, which performs one scheduled run as root, or describes the target."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import datetime
 import sys
 from pathlib import Path
 
+import msgspec
+
 from control_plane import GIT_VERSION
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
-from control_plane.services.backup import run, source
+from control_plane.services.backup import inspection, run, source
 
 FLAG_SET = FlagSet(
     "cluster-backup",
@@ -26,6 +28,9 @@ FLAG_SET = FlagSet(
         Flag("store-config", "string", "", "file with the connection settings for the object storage"),
         Flag("keep", "int", 7, "number of backups to keep"),
         Flag("sealed-keys", "string", "", "file with the passphrase-protected encryption keys of Secrets"),
+        Flag("list", "bool", False, "describe the newest backup in the target as JSON, and take none"),
+        Flag("state-directory", "string", "", "directory for the installer's requests and the last failure"),
+        Flag("datastore-timeout", "duration", 0.0, "how long to wait for a datastore that is unavailable"),
         Flag("datastore", "string", "", "the SQLite datastore, as sqlite:///path"),
         Flag("etcd-servers", "strings", (), "etcd URLs"),
         Flag("etcd-cafile", "string", "", "CA certificate for etcd"),
@@ -40,7 +45,7 @@ def settings_from_flags(values: Values) -> run.Settings:
 
     Raises: UsageError.
     """
-    for name in ("kubeconfig", "target"):
+    for name in ("state-directory" if values.get_bool("list") else "kubeconfig", "target"):
         if not values.get_string(name):
             raise UsageError(f"--{name} must be specified")
     return run.Settings(
@@ -51,6 +56,8 @@ def settings_from_flags(values: Values) -> run.Settings:
         keep=max(1, values.get_int("keep")),
         keys=Path(values.get_string("sealed-keys")),
         datastore=values.get_string("datastore"),
+        state_directory=Path(directory) if (directory := values.get_string("state-directory")) else None,
+        datastore_timeout=values.get_duration_seconds("datastore-timeout"),
         etcd=source.Etcd(
             servers=values.get_string_list("etcd-servers"),
             cafile=values.get_string("etcd-cafile"),
@@ -69,8 +76,21 @@ async def _run_backup(values: Values) -> bool:
         return await run.run(client, settings_from_flags(values), datetime.datetime.now(datetime.UTC))
 
 
+def describe_target(settings: run.Settings) -> str:
+    """Returns the output of --list."""
+    assert settings.state_directory
+    now = datetime.datetime.now(datetime.UTC)
+    found = inspection.describe_target(
+        settings.target, settings.store, settings.state_directory, settings.cluster, settings.machine, now
+    )
+    return msgspec.json.encode(found).decode()
+
+
 def main() -> None:
     values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, settings_from_flags)
+    if values.get_bool("list"):
+        print(describe_target(settings_from_flags(values)))
+        return
     logs.start(values)
     try:
         raise SystemExit(0 if asyncio.run(_run_backup(values)) else 1)

@@ -1,11 +1,16 @@
-"""One backup run: acquire the Lease, take the backup, prune old ones and report the result."""
+"""One backup run: take the backup, prune old ones and report the result."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import datetime
+import fcntl
 import logging
+import shutil
 import tempfile
+import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -16,22 +21,26 @@ from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
 from control_plane.client.rest import Client, Unavailable
-from control_plane.lib.datastore_files import archive, entries, history, record, retention
+from control_plane.lib.datastore_files import archive, entries, history, listing, record, retention, space
+from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket
-from control_plane.services.backup import source, targets
+from control_plane.services.backup import inspection, source, targets
 
 log = logging.getLogger(__name__)
 
 LEASE: Final = "cluster-backup"
-LEASE_WINDOW: Final = datetime.timedelta(seconds=40)
-"""How long a run holds the Lease. Runs start at most once a minute, and clock skew is small."""
+LEASE_WINDOW: Final = retention.SAME_RUN
+"""How long a run holds the Lease, which selects the machine that writes to object storage."""
+FAILURES: Final = (source.SnapshotError, space.NoSpace, targets.TargetError, bucket.StoreError, OSError)
+_RETRY_SECONDS: Final = 10.0
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a backup run.
 
     See ``targets.create_target`` for ``target`` and ``store``. ``keep`` is the number of backups to retain.
-    ``keys`` is an optional file with the encrypted keys for Secrets.
+    ``keys`` is an optional file with the encrypted keys for Secrets. ``state_directory`` has the files
+    that ``listing`` names. A snapshot is tried again for ``datastore_timeout`` seconds.
     """
 
     cluster: str
@@ -42,6 +51,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     keys: Path
     datastore: str
     etcd: source.Etcd
+    state_directory: Path | None = None
+    datastore_timeout: float = 0.0
 
 
 async def try_acquire_lease(client: Client, machine: str, now: datetime.datetime) -> bool:
@@ -75,36 +86,99 @@ async def try_acquire_lease(client: Client, machine: str, now: datetime.datetime
 def take_backup(settings: Settings, now: datetime.datetime) -> str:
     """Takes a backup and returns its location. Only this datastore's old backups are pruned.
 
-    Raises: source.SnapshotError, targets.TargetError, bucket.StoreError, OSError.
+    Raises: FAILURES.
     """
     target = targets.create_target(settings.target, settings.store, settings.machine)
     manifest = archive.Manifest(
-        cluster=settings.cluster, time=f"{now:%Y-%m-%dT%H:%M:%SZ}", release=__version__
+        cluster=settings.cluster,
+        time=f"{now:%Y-%m-%dT%H:%M:%SZ}",
+        release=__version__,
+        machine=settings.machine,
+        setup=inspection.read_setup(settings.state_directory) if settings.state_directory else "",
     )
-    target.staging_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-    with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.staging_dir) as directory:
-        data, backup_file = (
-            Path(directory, "data"),
-            Path(directory, retention.backup_file_name(settings.cluster, now)),
-        )
-        source.save(settings.datastore, settings.etcd, data)
+    is_directory = isinstance(target, targets.DirectoryTarget)
+    with _staging_directory(target.staging_dir, settings.cluster, locks=is_directory) as directory:
+        if is_directory and (name := _taken_by_another_machine(target, manifest, now)):
+            return target.location(name)
+        data, backup_file = directory / "data", directory / retention.backup_file_name(settings.cluster, now)
+        _save_snapshot(settings, data)
         try:
             own_history = history.read(data)
+            with entries.open_datastore(data) as stored:
+                manifest = msgspec.structs.replace(manifest, samples=archive.select_samples(stored))
+            names = target.list_backup_names() if is_directory else []
+            all_but_newest = retention.files_to_delete(settings.cluster, names, 1, own_history, now)
+            size = data.stat().st_size + archive.HEAD_BYTES
+            space.make_space(target.staging_dir, size, retention.backups_of(settings.cluster, all_but_newest))
+            keys = settings.keys.read_bytes() if settings.keys.is_file() else b""
+            archive.write(backup_file, manifest, data, keys)
+            data.unlink()
+            with backup_file.open("rb") as file:
+                archive.inspect(file, backup_file.stat().st_size, checks_data=True)
         except entries.Damaged as error:
             raise source.SnapshotError(f"the copy is damaged: {error}") from error
-        archive.write(
-            backup_file, manifest, data, settings.keys.read_bytes() if settings.keys.exists() else b""
-        )
-        data.unlink()
         location = target.store_backup(backup_file)
-        marker = Path(directory, retention.marker_name(backup_file.name, own_history))
+        marker = directory / retention.marker_name(backup_file.name, own_history)
         marker.touch(0o600)
         target.store_backup(marker)
-    names = target.list_backup_names()
-    for name in retention.files_to_delete(settings.cluster, names, settings.keep, own_history, now):
-        target.remove(name)
-        log.info("removed %s", name)
+        names = target.list_backup_names()
+        for name in retention.files_to_delete(settings.cluster, names, settings.keep, own_history, now):
+            target.remove(name)
+            log.info("removed %s", name)
     return location
+
+
+@contextlib.contextmanager
+def _staging_directory(parent: Path, cluster: str, *, locks: bool) -> Iterator[Path]:
+    """Yields an empty directory, and deletes those of killed runs. Machines on a shared mount take turns."""
+    parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with contextlib.ExitStack() as stack:
+        if locks:
+            fcntl.flock(stack.enter_context((parent / f".{cluster}.lock").open("w")), fcntl.LOCK_EX)
+        for leftover in parent.glob(f"{retention.partial_prefix(cluster)}*"):
+            shutil.rmtree(leftover, ignore_errors=True)
+        with tempfile.TemporaryDirectory(prefix=retention.partial_prefix(cluster), dir=parent) as directory:
+            yield Path(directory)
+
+
+def _taken_by_another_machine(target: targets.Target, own: archive.Manifest, now: datetime.datetime) -> str:
+    """Returns this run's backup if it is on a shared mount already. A second would use up ``keep``."""
+    name = inspection.newest_backup(target, own.cluster, now + retention.SAME_RUN)
+    if name and now - retention.time_of(name) < retention.SAME_RUN:
+        with contextlib.suppress(entries.Damaged):
+            other = target.inspect(name)
+            return name if other.machine != own.machine and other.setup == own.setup else ""
+    return ""
+
+
+def _save_snapshot(settings: Settings, data: Path) -> None:
+    """Waits for the datastore, because a missed run starts at boot."""
+    deadline = time.monotonic() + settings.datastore_timeout
+    while True:
+        try:
+            return source.save(settings.datastore, settings.etcd, data)
+        except source.SnapshotError as error:
+            if time.monotonic() >= deadline:
+                raise
+            log.warning("no snapshot yet: %s", error)
+            data.unlink(missing_ok=True)
+            time.sleep(_RETRY_SECONDS)
+
+
+def take_and_record(settings: Settings, now: datetime.datetime) -> str:
+    """Like ``take_backup``, but also keeps the failure of the last run in the state directory."""
+    if not (directory := settings.state_directory):
+        return take_backup(settings, now)
+    (directory / listing.REQUEST_FILE).unlink(missing_ok=True)
+    (directory / listing.FAILURE_FILE).unlink(missing_ok=True)
+    try:
+        return take_backup(settings, now)
+    except FAILURES as error:
+        with contextlib.suppress(OSError):  # The log and the Event have the reason too.
+            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            failure = msgspec.json.encode(listing.Failure(now, str(error)))
+            atomic_write.write(directory / listing.FAILURE_FILE, failure, mode=0o600)
+        raise
 
 
 async def run(client: Client, settings: Settings, now: datetime.datetime) -> bool:
@@ -112,15 +186,19 @@ async def run(client: Client, settings: Settings, now: datetime.datetime) -> boo
 
     A backup is taken even if the API server is unavailable, because it may be needed most then.
     """
+    is_requested = settings.state_directory and (settings.state_directory / listing.REQUEST_FILE).exists()
     try:
-        if not await try_acquire_lease(client, settings.machine, now):
+        is_shared = settings.target.startswith(bucket.SCHEME) and not is_requested
+        if is_shared and not await try_acquire_lease(client, settings.machine, now):
             log.info("another machine is taking this backup")
+            if settings.state_directory:
+                (settings.state_directory / listing.FAILURE_FILE).unlink(missing_ok=True)
             return True
     except (Unavailable, errors.StatusError) as error:
         log.warning("cannot ask the API server which machine should take the backup: %s", error)
     try:
-        location = await asyncio.to_thread(take_backup, settings, now)
-    except (source.SnapshotError, targets.TargetError, bucket.StoreError, OSError) as error:
+        location = await asyncio.to_thread(take_and_record, settings, now)
+    except FAILURES as error:
         log.error("the backup failed: %s", error)
         await _report_status(client, settings, {"failed": record.format_time(now), "reason": str(error)})
         await _record_warning_event(client, settings, now, str(error))

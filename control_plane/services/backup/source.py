@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from control_plane.lib.datastore_files import entries
+from control_plane.lib.datastore_files import entries, space
 from control_plane.lib.tls import trust as tls_trust
 
 _GATEWAYS: Final = ("v3", "v3beta")
@@ -43,7 +43,7 @@ class Etcd(msgspec.Struct, frozen=True, kw_only=True):
 def save(datastore: str, etcd: Etcd, target: Path) -> None:
     """Snapshots the embedded datastore at the URL ``datastore``, or etcd if that is empty.
 
-    Raises: SnapshotError.
+    Raises: SnapshotError, space.NoSpace.
     """
     if datastore:
         _save_sqlite(datastore.removeprefix(_SQLITE), target)
@@ -76,6 +76,11 @@ def _save_sqlite(path: str, target: Path) -> None:
             closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as source,
             closing(sqlite3.connect(target)) as target_db,
         ):
+            ((size,),) = source.execute(
+                "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+            )
+            if size > space.available_bytes(target.parent):
+                raise space.NoSpace(target.parent.parent)
             source.backup(target_db)
     except sqlite3.Error as error:
         raise SnapshotError(f"{path}: {error}") from error
@@ -111,12 +116,16 @@ def _receive_snapshot(response: http.client.HTTPResponse, target: Path) -> None:
     """Writes the stream, one chunk per line. The last is the checksum for ``etcdctl snapshot restore``."""
     total, trailing_bytes = hashlib.sha256(), b""
     with target.open("wb") as file:
+        available = space.available_bytes(target.parent)
         for text in response:
             line = msgspec.json.decode(text, type=_Line)
             if line.result is None:
                 raise SnapshotError(f"{line.error}")
             total.update(trailing_bytes)
             trailing_bytes = base64.b64decode(line.result.blob)
+            if file.tell() + len(trailing_bytes) > available:
+                file.truncate(0)
+                raise space.NoSpace(target.parent.parent)
             file.write(trailing_bytes)
     if trailing_bytes != total.digest():
         raise SnapshotError("the snapshot was interrupted")

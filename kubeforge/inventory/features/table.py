@@ -256,7 +256,7 @@ _CONTROL_PLANE = (
         other_units=("cluster-backup.timer", "cluster-backup"),
         cleanup=Cleanup(
             files=("/etc/kubernetes/pki/backup-keys.vault", "/etc/kubernetes/pki/backup-store.json"),
-            paths=("/var/lib/systemd/timers/stamp-cluster-backup.timer",),
+            paths=("/var/lib/systemd/timers/stamp-cluster-backup.timer", "/var/lib/kubeforge/cluster-backup"),
         ),
     ),
     Feature(

@@ -53,7 +53,7 @@ _NAMES_BY_ADVICE = {
     "KubeForge installs containerd; for another runtime, set container_runtime.endpoint": ("docker",),
     "the directories are fixed, except node_storage.path": ("data-dir",),
     "set monitoring.enabled": ("etcd-expose-metrics", "supervisor-metrics"),
-    "the inventory turns on backups; remove backup.schedule to turn them off": ("etcd-disable-snapshots",),
+    "backups are on by default; set `backup.schedule: off` to turn them off": ("etcd-disable-snapshots",),
     "set backup.target to s3://BUCKET": ("etcd-s3", "etcd-s3-config-secret"),
     "put the certificate under backup.s3.ca": ("etcd-s3-endpoint-ca", "etcd-s3-skip-ssl-verify"),
     "set the keys under backup.s3, encrypted with ansible-vault": (

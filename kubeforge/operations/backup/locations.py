@@ -45,7 +45,17 @@ def missing_backups(
     Backups that are dated in the future are counted separately, because they would always be the newest.
     """
     machines = {name: machine for machine, names in by_machine.items() for name in names}
-    backups = retention.backups_of(cluster, {*local_names, *machines})
+    backups: list[str] = []
+    for name in retention.backups_of(cluster, {*local_names, *machines}):
+        # Each machine takes its own backup of a run, and one of them is enough.
+        if (
+            not backups
+            or retention.time_of(name) - retention.time_of(backups[-1]) >= retention.SAME_RUN
+            or machines.get(name) == machines.get(backups[-1])
+        ):
+            backups.append(name)
+        elif name in local_names or backups[-1] not in local_names:
+            backups[-1] = name
     past_count = bisect.bisect(
         backups, retention.backup_file_name(cluster, datetime.datetime.now(datetime.UTC))
     )
@@ -208,12 +218,31 @@ def _download_from_machine(
     *,
     verify: bool = False,
 ) -> None:
+    machine = provisioning.with_connections(inventory, state).find_machine(name)
+    assert machine is not None
+    download(machine, state, path, target, verify=verify)
+
+
+def find_damage(file: Path) -> str:
+    """Say why a local backup cannot be restored, or return nothing.
+
+    Raises: OSError.
+    """
+    try:
+        with archive.open_backup(file):
+            return ""
+    except entries.Damaged as error:
+        return str(error)
+
+
+def download(
+    machine: model.Machine, state: states.ClusterState, path: str, target: Path, *, verify: bool = False
+) -> None:
     """Copy a machine's file, readable only by its owner. It gets its name once it is complete and verified.
 
     Raises: contents.InvalidBackup.
     """
-    machine = provisioning.with_connections(inventory, state).find_machine(name)
-    assert machine is not None
+    name = machine.name
     command, password = connection.wrap_as_root(machine, f"cat -- {shlex.quote(path)}")
     with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.parent) as directory:
         temp_path = Path(directory, "part")

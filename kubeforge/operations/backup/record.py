@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import datetime
+import os
 
 import msgspec
 
@@ -25,6 +27,14 @@ async def read_last_backup(api: rest.Client) -> record.Record | None:
         if api_errors.is_not_found(error):
             return None
         raise
+
+
+async def read_manual_backup(api: rest.Client) -> record.Record | None:
+    """Return the last backup if it is a file that this computer still has."""
+    last = await read_last_backup(api)
+    if last and last.file.startswith("/") and await asyncio.to_thread(os.path.isfile, last.file):
+        return record.Record(time=last.time, operator=last.operator, file=last.file)
+    return None
 
 
 def record_manual_backup(state: states.ClusterState, file: str, now: datetime.datetime) -> None:

@@ -43,7 +43,7 @@ def require_enabled(inventory: model.Inventory) -> None:
     if not inventory.settings.backup.volumes:
         raise errors.ConfigError(
             ["volume backups are off"],
-            hint="set backup.schedule and backup.volumes: true, and run kubeforge up",
+            hint="set backup.volumes: true, and run kubeforge up",
         )
 
 

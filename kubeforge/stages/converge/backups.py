@@ -13,15 +13,19 @@ from typing import Any
 
 import msgspec
 
+from control_plane.lib.s3 import bucket
 from control_plane.lib.volume_copies import messages
 from kubeforge import errors
-from kubeforge.config import backups, families, schema
+from kubeforge.config import backups, families, hardening, schema
 from kubeforge.inventory import model
+from kubeforge.stages.converge import http_proxy
+from kubeforge.stages.pki import encryption as at_rest
+from kubeforge.stages.pki import rotation
 from kubeforge.state import encryption, encryption_keys, volume_keys
 from kubeforge.state import local as states
 
 
-def _encrypted_keys_path(state: states.ClusterState) -> Path | None:
+def encrypted_keys_path(state: states.ClusterState) -> Path | None:
     """Return the path for the current keys' encrypted copy, or None without encryption at rest."""
     if not (content := encryption_keys.read(state)):
         return None
@@ -36,7 +40,7 @@ def encrypt_keys(settings: schema.ClusterSettings, state: states.ClusterState) -
 
     Raises: errors.StateError when a passphrase's file cannot be read.
     """
-    path, passphrase = _encrypted_keys_path(state), encryption.read_passphrase()
+    path, passphrase = encrypted_keys_path(state), encryption.read_passphrase()
     if path is None or not passphrase or not settings.backup.schedule:
         return False
     if has_other_passphrase := path.exists():
@@ -51,7 +55,7 @@ def encrypt_keys(settings: schema.ClusterSettings, state: states.ClusterState) -
 
 def backups_lack_encryption_keys(settings: schema.ClusterSettings, state: states.ClusterState) -> bool:
     """Return whether scheduled backups contain encrypted Secrets without their keys."""
-    path = _encrypted_keys_path(state)
+    path = encrypted_keys_path(state)
     return bool(settings.backup.schedule) and path is not None and not path.exists()
 
 
@@ -63,14 +67,64 @@ def exported_backups_lack_encryption_keys(
     return has_target and backups_lack_encryption_keys(settings, state)
 
 
+def storage_location(inventory: model.Inventory) -> bucket.Location | None:
+    """Return the object storage as the control plane reaches it, or None if the target is a directory."""
+    if (location := backups.object_storage_location(inventory.settings.backup)) is None:
+        return None
+    scheme, host, _ = bucket.request_endpoint(location)
+    return msgspec.structs.replace(location, proxy=http_proxy.proxy_for(inventory, scheme, host))
+
+
+def require_usable_storage(
+    inventory: model.Inventory, state: states.ClusterState, *, rotates_key: bool = False
+) -> None:
+    """Check that backups in object storage will arrive there, and can be restored without the admin host.
+
+    Raises: errors.ConfigError, errors.StateError.
+    """
+    settings = inventory.settings
+    if not settings.backup.schedule or (location := storage_location(inventory)) is None:
+        return
+    scheme, host, _ = bucket.request_endpoint(location)
+    if scheme == "https" and location.proxy.startswith("https://"):
+        raise errors.ConfigError(
+            [f"backups cannot reach {host} through a proxy whose own URL begins with https://"],
+            hint=f"nothing was changed; use the proxy's http:// URL, or add {host} to http_proxy.no_proxy",
+        )
+    needs_new_copy = rotates_key or _gets_new_configuration(settings, state)
+    if (needs_new_copy or backups_lack_encryption_keys(settings, state)) and not encryption.read_passphrase():
+        raise errors.ConfigError(
+            [
+                f"backups in {location.url} need a passphrase, with which their Secrets can be restored once "
+                "this computer is lost too"
+            ],
+            hint=f"nothing was changed; {encryption.HINT}",
+        )
+
+
+def _gets_new_configuration(settings: schema.ClusterSettings, state: states.ClusterState) -> bool:
+    """Return whether `up` will write another encryption configuration."""
+    provider, path = hardening.encryption_provider(settings, state), state.encryption_config_file
+    if not ((state.pki_dir / at_rest.KEY_PATH).exists() and path.exists()):
+        return provider != "none"
+    return at_rest.render(rotation.EncryptionKeyRotation(state).load_keys(), provider) != path.read_text()
+
+
 def backup_variables(
-    settings: schema.ClusterSettings, state: states.ClusterState, *, had: bool = False
+    settings: schema.ClusterSettings,
+    state: states.ClusterState,
+    *,
+    had: bool = False,
+    store: bucket.Location | None = None,
 ) -> dict[str, Any]:
-    """Return the backup variables. Without a schedule, they only disable one that the cluster `had`."""
+    """Return the backup variables. Without a schedule, they only disable one that the cluster `had`.
+
+    `store` is the `storage_location`, if it may have a proxy.
+    """
     backup = settings.backup
     if not backup.schedule and not had:
         return {}
-    path, store = _encrypted_keys_path(state), backups.object_storage_location(backup)
+    path, store = encrypted_keys_path(state), store or backups.object_storage_location(backup)
     return {
         "kubeforge_backup": {
             "calendar": list(backups.to_systemd_calendar(backup.schedule)) if backup.schedule else [],

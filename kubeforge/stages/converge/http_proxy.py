@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import re
 from typing import Any
+from urllib.parse import urlsplit
 
 from kubeforge.inventory import clouds, model
 from kubeforge.stages.converge import pod_networks
@@ -29,6 +32,22 @@ def no_proxy(inventory: model.Inventory, machine: model.Machine) -> list[str]:
         *settings.http_proxy.no_proxy,
     ]
     return list(dict.fromkeys(filter(None, entries)))
+
+
+def proxy_for(inventory: model.Inventory, scheme: str, authority: str) -> str:
+    """Return the proxy through which the control plane reaches `host[:port]`, or nothing."""
+    proxy = inventory.settings.http_proxy.urls_by_scheme().get(scheme, "")
+    if not (proxy and inventory.control_plane):
+        return proxy
+    host, authority = urlsplit(f"//{authority}").hostname or "", authority.lower()
+    for entry in no_proxy(inventory, inventory.control_plane[0]):
+        domain = entry.lower().removeprefix("*").removeprefix(".")
+        if any(f".{name}".endswith(f".{domain}") for name in (host, authority)):
+            return ""
+        with contextlib.suppress(ValueError):  # One of them is a name.
+            if ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False):
+                return ""
+    return proxy
 
 
 def proxy_variables(inventory: model.Inventory, machine: model.Machine) -> dict[str, Any]:

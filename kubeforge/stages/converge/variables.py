@@ -214,7 +214,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **_companion_variables(inventory),
         **volume_tools.ansible_variables(settings.volume_tools),
         **cloud_variables(inventory, state),
-        **backups.backup_variables(settings, state),
+        **backups.backup_variables(settings, state, store=backups.storage_location(inventory)),
         **backups.volume_backup_variables(inventory, state),
         **_scheduler_variables(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},

@@ -86,7 +86,9 @@ def _certificate_alerts(certificates: Sequence[Row], now: float) -> Iterator[Row
 def _backup_alerts(backup: Row) -> Iterator[Row]:
     for text in backup.get("warnings") or ():
         yield {"tone": "warn", "text": text, "page": "maintenance"}
+    for text in backup.get("problems") or ():
+        yield {"tone": "bad", "text": text, "page": "maintenance"}
     if backup.get("failed"):
         yield {"tone": "bad", "text": f"The last backup failed: {backup['reason']}", "page": "maintenance"}
-    elif backup.get("known") and not backup.get("time"):
+    elif backup.get("known") and not (backup.get("time") or backup.get("problems")):
         yield {"tone": "warn", "text": "The cluster has no recorded backup", "page": "maintenance"}

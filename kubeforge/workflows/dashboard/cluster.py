@@ -21,6 +21,7 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import api_session, errors, terminal, waiting
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
+from kubeforge.operations.backup import health as backup_health
 from kubeforge.operations.backup import record
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.volumes import listing as volume_listing
@@ -87,6 +88,7 @@ class Cluster:
         self._user_credentials: list[rows.Row] = []
         self._backup_row: rows.Row = {}
         self._volume_backups: rows.Row = {}
+        self._scheduled_backups: backup_health.Report | None = None
         self._pending_pod_reasons = messages.Reasons()
         self._cached_snapshot: tuple[int, int, bytes] = (0, 0, b"")
         self._tasks: set[asyncio.Task[None]] = set()
@@ -151,7 +153,7 @@ class Cluster:
             self._bump_revision()
 
     async def _poll_records(self, api: rest.Client) -> None:
-        last_backup = await record.read_last_backup(api)
+        last_backup = await record.read_manual_backup(api)
         now = time.time()
         credentials = await users.list_credentials(api, rows.to_datetime(now))
         self._user_credentials = [
@@ -162,7 +164,7 @@ class Cluster:
             }
             for credential in credentials
         ]
-        self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
+        self._backup_row = msgspec.to_builtins(last_backup) if last_backup else {}
         self._backup_row |= self._volume_backups
 
     async def _poll_volumes(self, api: rest.Client) -> None:
@@ -213,6 +215,10 @@ class Cluster:
         except errors.KubeforgeError:
             return
         statuses = await asyncio.to_thread(machine_status.read_all, connected_inventory, state, limit=16)
+        releases = {name: status.release for name, status in statuses.items() if not status.problem}
+        self._scheduled_backups = await asyncio.to_thread(
+            backup_health.check, connected_inventory, state, releases
+        )
         self._machine_rows = {
             name: {
                 "problem": reported_status.problem,
@@ -322,6 +328,11 @@ class Cluster:
             schedule, unfinished = inventory.settings.backup.schedule, journal.read(state)
             if self._informers_synced:
                 differences += removal_plan.membership_differences(inventory, members.read(state), names)
+        backup = self._backup_row
+        if report := self._scheduled_backups:
+            backup = (
+                backup | {"known": True, "problems": report.problems} | msgspec.to_builtins(report.last or {})
+            )
         certificates = [*self._certificate_rows, *self._user_credentials]
         return {
             "revision": self.revision,
@@ -337,11 +348,11 @@ class Cluster:
             "reasons": self._pending_pod_reasons,
             "events": rows.recent_event_rows(self._listers.get("events", list)()),
             "certificates": sorted(certificates, key=lambda row: float(row["ends"])),
-            "backup": self._backup_row | {"schedule": schedule},
+            "backup": backup | {"schedule": schedule},
             "differences": differences,
             "comparison": self.plan_status,
             "attention": alerts.build_alerts(
-                nodes, pods, self._machine_rows, certificates, self._backup_row, differences, now, unfinished
+                nodes, pods, self._machine_rows, certificates, backup, differences, now, unfinished
             ),
         }
 

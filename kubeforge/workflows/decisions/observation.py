@@ -25,7 +25,7 @@ from kubeforge.stages.addons import sources, webhook_cleanup
 from kubeforge.stages.addons import stage as addons
 from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.stages.bundle import release
-from kubeforge.stages.converge import firewall, selection
+from kubeforge.stages.converge import backups, firewall, selection
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import checks, facts, ownership, runtime_paths, trust
 from kubeforge.stages.preflight import stage as preflight
@@ -155,6 +155,9 @@ def observe(
     Raises: as `observe_records`.
     """
     observed = _read_records(wanted, state, request)
+    if not wanted.is_held_back:  # A restore or a rollback must not wait for this.
+        with consent.collecting(observed.software_refusals):
+            backups.require_usable_storage(wanted, state)
     with consent.collecting(observed.machine_refusals):
         _observe_machines(observed, state, request, progress)
     if observed.facts:

@@ -18,6 +18,7 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress, waiting
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes, setting_warnings
+from kubeforge.operations.backup import scheduled
 from kubeforge.operations.membership import stage as membership
 from kubeforge.stages.bundle import release
 from kubeforge.stages.provision import stage as provisioning
@@ -366,6 +367,11 @@ class Watch:
             is_full_run = action.notes is None and not action.dead
             stages = pipeline.STAGES if is_full_run else pipeline.stages_up_to("remove_replaced")
             outcome = migration.run(context, desired_inventory, self._load_inventory, stages)
+            if not is_full_run:
+                for warning in scheduled.back_up_after_change(
+                    outcome.inventory, state, context.reporter.step
+                ):
+                    self._log(f"warning: {warning}")
             for line in outcome.follow_ups:
                 self._log(line)
         except errors.KubeforgeError:

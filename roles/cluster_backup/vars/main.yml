@@ -8,10 +8,12 @@ __cluster_backup_etcd_flags:
   etcd-keyfile: /etc/kubernetes/pki/apiserver-etcd-client.key
 __cluster_backup_flags:
   cluster-name: "{{ cluster_backup_cluster_name }}"
+  datastore-timeout: 5m
   hostname-override: "{{ cluster_backup_node_name }}"
   keep: "{{ cluster_backup_keep }}"
   kubeconfig: /etc/kubernetes/admin.conf
   sealed-keys: "{{ __cluster_backup_keys }}"
+  state-directory: /var/lib/kubeforge/cluster-backup
   store-config: "{{ __cluster_backup_store if cluster_backup_store else none }}"
   target: "{{ cluster_backup_target }}"
   v: "{{ cluster_backup_log_verbosity }}"

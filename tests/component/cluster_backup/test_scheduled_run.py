@@ -1,7 +1,8 @@
-"""Scheduled backups: one machine takes and records each, prunes old ones and reports failures."""
+"""Scheduled backups: the machines take and record them, prune old ones and report failures."""
 
 from __future__ import annotations
 
+import datetime
 import os
 import subprocess
 import sys
@@ -12,14 +13,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.lib.datastore_files import archive, entries
+from control_plane.lib.datastore_files import archive, entries, listing
 from control_plane.lib.s3 import bucket, credentials, signature
+from control_plane.services.backup import inspection
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 from tests.component.live_apiserver import RunningServer
 
 _ROOT = Path(__file__).parents[3]
 RECORD = "/api/v1/namespaces/kube-system/configmaps/kubeforge-last-backup"
-LEASE = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/cluster-backup"
 
 
 @pytest.fixture
@@ -65,7 +66,7 @@ def marker_of(backup_name: str) -> str:
     return f".{backup_name}.e3b0c44298fc1c14"
 
 
-def test_scheduled_backup_runs_once_prunes_old_files_and_reports_failure(
+def test_scheduled_backup_is_stored_once_prunes_old_files_and_reports_failure(
     run: BackupRunner, tmp_path: Path
 ) -> None:
     admin, target = run.admin, tmp_path / "backups"
@@ -74,25 +75,35 @@ def test_scheduled_backup_runs_once_prunes_old_files_and_reports_failure(
     old, foreign = target / "one-20200101-000000.tar", target / "one-more-20200101-000000.tar"
     for file in (old, foreign, target / marker_of(old.name)):
         file.touch()
-    assert run("m1", directory) == run("m2", directory) == 0
+    assert run("m1", directory) == run("m2", directory) == 0  # As on a shared mount.
     (backup_file,) = set(target.glob("*.tar")) - {foreign}
     assert backup_file != old
     with archive.open_backup(backup_file) as backup, entries.open_datastore(backup.data) as stored_entries:
         assert backup.manifest is not None and backup.manifest.store == "etcd"
         assert (list(stored_entries), backup.keys) == ([("/key", b"value")], b"sealed")
-    assert admin.get(RECORD).json["data"]["file"] == f"m1:{backup_file}"
+    assert admin.get(RECORD).json["data"]["file"] == f"m2:{backup_file}"
 
-    assert admin.request("DELETE", LEASE).status == 200
-    assert run("m2", directory, f"--datastore=sqlite://{tmp_path}/none") == 1
+    assert run("m1", directory, f"--datastore=sqlite://{tmp_path}/none") == 1
     record = admin.get(RECORD).json["data"]
-    assert record["operator"] == "m1" and record["failed"] and "none" in record["reason"]
+    assert record["operator"] == "m2" and record["failed"] and "none" in record["reason"]
     (event,) = (
         event
         for event in admin.get("/api/v1/namespaces/default/events").json["items"]
         if event["reason"] == "BackupFailed"
     )
-    assert (event["type"], event["involvedObject"]["name"]) == ("Warning", "m2")
-    assert set(target.iterdir()) == {backup_file, target / marker_of(backup_file.name), foreign}
+    assert (event["type"], event["involvedObject"]["name"]) == ("Warning", "m1")
+    assert set(target.iterdir()) == {
+        backup_file,
+        target / marker_of(backup_file.name),
+        foreign,
+        target / ".one.lock",
+    }
+
+
+def test_each_machine_keeps_its_own_backup_of_a_run(run: BackupRunner, tmp_path: Path) -> None:
+    for machine in ("m1", "m2"):
+        assert run(machine, f"--target={tmp_path / machine}") == 0
+        assert len(list((tmp_path / machine).glob("*.tar"))) == 1
 
 
 def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> None:
@@ -112,7 +123,7 @@ def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> No
         config = tmp_path / "store.json"
         config.write_bytes(msgspec.json.encode(location))
         flags = ("--target=s3://backups/here", f"--store-config={config}")
-        assert run("m1", *flags) == 0
+        assert run("m1", *flags) == run("m2", *flags) == 0
         backup_file = run.admin.get(RECORD).json["data"]["file"]
         store = bucket.Bucket(location)
         name = backup_file.removeprefix("s3://backups/here/")
@@ -122,8 +133,14 @@ def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> No
         with archive.open_backup(downloaded) as backup, entries.open_datastore(backup.data) as stored_entries:
             assert list(stored_entries) == [("/key", b"value")]
 
-        assert run.admin.request("DELETE", LEASE).status == 200
-        assert run("m2", "--target=s3://missing", flags[1]) == 1
+        now, url = datetime.datetime.now(datetime.UTC), "s3://backups/here"
+        found = inspection.describe_target(url, config, tmp_path, "one", "m2", now)
+        assert found.file == backup_file and found.manifest and found.manifest.machine == "m1"
+        s3.put_object(Bucket="backups", Key=f"here/{name}", Body=downloaded.read_bytes()[:4096])
+        assert inspection.describe_target(url, config, tmp_path, "one", "m2", now).damage
+
+        (tmp_path / listing.REQUEST_FILE).touch()  # The other machine's Lease does not stop this run.
+        assert run("m2", "--target=s3://missing", flags[1], f"--state-directory={tmp_path}") == 1
         assert "s3://missing: 404 NoSuchBucket" in run.admin.get(RECORD).json["data"]["reason"]
     finally:
         server.stop()

@@ -185,7 +185,7 @@ def test_backups_contain_the_adopted_keys_and_restore_leaves_objects_encrypted(a
     assert datastore.omits_encryption_keys(cluster.state)
     monkeypatch.setenv("KUBEFORGE_PASSPHRASE", "open sesame")
     datastore.save(cluster.inventory, cluster.state, tmp_path / "b.tar", lambda *_: None)
-    assert backups._encrypted_keys_path(cluster.state)
+    assert backups.encrypted_keys_path(cluster.state)
     with restore_preparation.open_backup(tmp_path / "b.tar") as backup:
         assert "can be decrypted with the keys in the backup" in list(check.describe_backup(backup))[-1]
         cluster.keys.write_text(EVERYTHING)

@@ -85,6 +85,13 @@ def _examples(features, **settings):
     return inventory
 
 
+def _with_s3_backups(inventory):
+    s3 = {"endpoint": "https://10.94.0.2:19000", "region": "eu-west-1", "path_style": True, "ca": CA}
+    s3 |= {"access_key": "example", "secret_key": "example"}
+    inventory["all"]["vars"]["kubeforge"]["backup"] |= {"target": "s3://walk/backups", "s3": s3}
+    return inventory
+
+
 def _revoke_worker(state):
     revocations.add(state, {"w1": revocations.Revocation(1700000000, is_removed=False)})
 
@@ -276,7 +283,7 @@ _FIRST_RELEASE = identity.Cluster(
 CLUSTERS = {
     "default": Cluster(_inventory({}, workers="w1"), ("cp1", "w1"), {"nvidia_runtime": NVIDIA}),
     "examples": Cluster(
-        _examples(inventories.most_features() | {"dual-stack"}),
+        _with_s3_backups(_examples(inventories.most_features() | {"dual-stack"})),
         ("cp1", "w1"),
         UBUNTU | {"release": "24.04", "memory": 16 * GIB, "network_manager": True},
         containerd="1.7.28-0ubuntu1",

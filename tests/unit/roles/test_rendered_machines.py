@@ -35,7 +35,7 @@ FLAG_MODULES = {
 #: The paths in flags that a module, systemd or a service creates, or that may be missing.
 NOT_WRITTEN_BY_ROLES = re.compile(
     r"/run/.*|/var/log/kube-apiserver.*|/var/lib/kubeforge-gateway|/var/backups/kubeforge|/opt/cni/bin"
-    rf"|{VENV}/bin|.*/bootstrap-kubelet.conf|.*/backup-keys.vault"
+    rf"|{VENV}/bin|.*/bootstrap-kubelet.conf|.*/backup-keys.vault|/var/lib/kubeforge/cluster-backup"
 )
 #: The files whose age restarts no service: one is read only to join, and the other changes with its key.
 NOT_IN_READS = re.compile(r".*/(bootstrap-kubelet.conf|metrics-server.crt)")

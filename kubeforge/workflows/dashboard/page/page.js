@@ -271,9 +271,9 @@ const draw = {
     return [make("div", {}, panel("", "Backups", backup), make("br"), volumes, make("section", { class: "panel table" }, view, more)), () => {
       const { time, operator, file, failed, reason, schedule } = data.backup;
       backup.replaceChildren(make("dl", {},
-        make("dt", {}, "Last"), make("dd", {}, time ? [tone("ok", new Date(time).toLocaleString()), make("div", { class: "soft" }, `${file}, by ${operator}`)] : tone("warn", "no backup recorded")),
+        make("dt", {}, "Last"), make("dd", {}, time ? [tone(data.backup.problems?.length ? "bad" : "ok", new Date(time).toLocaleString()), make("div", { class: "soft" }, `${file}, by ${operator}`)] : tone("warn", "no backup recorded")),
         failed && make("dt", {}, "Failed"), failed && make("dd", {}, tone("bad", `${failed}: ${reason}`)),
-        make("dt", {}, "Schedule"), make("dd", {}, schedule || words("none; set `backup.schedule` in the inventory for automatic backups"))));
+        make("dt", {}, "Schedule"), make("dd", {}, schedule || words("off; remove `backup.schedule` from the inventory for nightly backups"))));
       volumes.hidden = !data.backup.volumes?.length;
       fill(volumeBody, data.backup.volumes || [], (one) => one.name, ({ pvc, name, node, last_copy: copy, problem, ...one }) => make("tr", {},
         make("td", { class: "keep" }, pvc || name), make("td", { class: "keep" }, node),

@@ -8,7 +8,7 @@
       register: __timer
       failed_when: >-
         __timer.status.ActiveState != 'active' or __timer.status.UnitFileState != 'enabled'
-        or '*-*-* 00:00:00 UTC' not in __timer.status.TimersCalendar
+        or '*-*-* 00:00:00 UTC' not in __timer.status.TimersCalendar or __timer.status.Persistent != 'yes'
 
     - name: Run a backup as the timer does
       ansible.builtin.systemd_service: {name: cluster-backup.service, state: started}

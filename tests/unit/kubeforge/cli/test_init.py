@@ -131,9 +131,10 @@ def test_shipped_inventories_match_the_schema_and_comment_only_defaults_or_examp
     assert _comments_that_are_not_defaults(path.read_text()) == []
 
 
-def test_inventory_comment_check_detects_non_default_backup_schedule() -> None:
-    text = _init().read_text().replace('schedule: "30', '# schedule: "30')
-    assert _comments_that_are_not_defaults(text) == ['# schedule: "30 3 * * *"']
+def test_inventory_comment_check_detects_a_value_that_is_not_the_default() -> None:
+    text = _init().read_text().replace('{target: "operator:backups"}  # example', "{keep: 3}  # a count")
+    (line,) = _comments_that_are_not_defaults(text)
+    assert line.startswith("# backup: {keep: 3}")
 
 
 def test_schema_is_up_to_date_and_printed_by_the_schema_command(capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,7 +13,6 @@ def test_every_inventory_of_init_turns_on_the_recommended_settings(name):
     assert settings["gateway"]["exclusive_hosts"] and settings["gateway"]["restrict_auth_urls"]
     assert settings["deny_external_ips"] and settings["clean_up_legacy_tokens"]
     assert settings["software"] == {"source": "upstream"}
-    assert settings["backup"]["schedule"]
 
 
 def test_single_node_serves_ingresses_and_load_balancers_and_keeps_running_pods():

@@ -5,9 +5,10 @@ from __future__ import annotations
 import subprocess
 
 import pytest
+import yaml
 
 from control_plane.lib.s3 import bucket
-from kubeforge.config import backups
+from kubeforge.config import backups, decode
 
 
 @pytest.mark.parametrize(
@@ -91,3 +92,19 @@ def test_backup_target_is_s3_or_directory_on_machines_or_admin_host() -> None:
 def test_the_host_name_of_an_aws_bucket_matches_the_wildcard_certificate(target, host, path):
     location = backups.object_storage_location(backups.BackupSettings(target=target))
     assert bucket.request_endpoint(location) == ("https", host, path)
+
+
+@pytest.mark.parametrize(
+    ("text", "schedule"),
+    [
+        ("{}", "30 3 * * *"),
+        ("schedule: 6h", "6h"),
+        ("schedule: off", ""),
+        ("schedule: 'off'", ""),
+        ("schedule: ''", ""),
+    ],
+)
+def test_backups_are_nightly_unless_they_are_turned_off(text: str, schedule: str) -> None:
+    problems: list[str] = []
+    settings = decode.decode(yaml.safe_load(text), backups.BackupSettings, (), ".".join, problems)
+    assert (settings.schedule, problems, list(backups.validate_settings(settings))) == (schedule, [], [])

@@ -375,7 +375,7 @@ def test_ansible_inventory_has_cloud_groups_ssh_zones_and_provider_ids(tmp_path:
         "cluster": sorted(NAMES),
         "api_address": [],
         "cloud_controllers": ["cp1", "cp2", "cp3"],
-        "backups": [],
+        "backups": ["cp1", "cp2", "cp3"],
         "volume_backups": [],
         "gateways": [],
         "foreign_network": [],

@@ -27,7 +27,17 @@ from tests.unit.kubeforge.inventories import host_group_yaml, write
 REQUEST = Request(
     now=datetime.datetime.now(datetime.UTC), stages=tuple(stage.name for stage in pipeline.STAGES)
 )
-EVERY_RUN = ("prepare", "provision", "preflight", "pki", "bundle", "converge", "builtin_objects", "verify")
+EVERY_RUN = (
+    "prepare",
+    "provision",
+    "preflight",
+    "pki",
+    "bundle",
+    "converge",
+    "builtin_objects",
+    "verify",
+    "backup",
+)
 CHANGE = interface.Change(
     kind="service_cidr", old={"service_cidr": "10.100.0.0/16"}, new={"service_cidr": "10.96.0.0/12"}
 )

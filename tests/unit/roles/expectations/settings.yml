@@ -437,6 +437,7 @@ pki.renew_before:
 backup.schedule:
   examples/cp1 cluster-backup.timer: |
     OnCalendar=*-2-29 3:0:00 UTC
+    Persistent=true
     state=started
     WantedBy=timers.target
   examples/cp1 cluster-backup: |

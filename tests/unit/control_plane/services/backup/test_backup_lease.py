@@ -1,4 +1,4 @@
-"""One machine takes each scheduled backup."""
+"""One machine takes each scheduled backup to object storage."""
 
 import datetime
 

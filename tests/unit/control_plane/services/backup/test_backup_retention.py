@@ -90,7 +90,7 @@ def test_each_datastore_prunes_only_its_own_backups(datastore):
     create_datastore(datastore, "first", "2026-01-01T00:00:00Z")  # A restore
     take_daily_backups(datastore, [7])
     assert stored_days(datastore) == [2, 5, 6, 7]
-    assert len(list(datastore.with_name("backups").glob(".*"))) == 4
+    assert len(list(datastore.with_name("backups").glob(".*.tar.*"))) == 4
 
 
 def test_admin_host_prunes_only_the_backups_of_the_newest_datastore(datastore):

@@ -305,4 +305,4 @@ def test_add_ons_are_applied_before_a_migration_starts(tmp_path, monkeypatch) ->
     context = pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now, consent=ANY)
     with pytest.raises(InterruptedError):
         migration.run(context, inventory, lambda: inventory)
-    assert runs[1] == (OLD, "user_addons")
+    assert runs[1] == (OLD, "backup")

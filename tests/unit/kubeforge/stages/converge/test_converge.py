@@ -55,7 +55,7 @@ def test_ansible_gets_groups_addresses_and_each_nodes_bundle(tmp_path: Path) -> 
         "cluster": ["cp1", "cp2", "cp3", "w1", "w2"],
         "api_address": [],
         "cloud_controllers": ["cp1", "cp2", "cp3"],
-        "backups": [],
+        "backups": ["cp1", "cp2", "cp3"],
         "volume_backups": [],
         "node_storage": ["cp1", "cp2", "cp3", "w1", "w2"],
     }
