@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from kubeforge.state import encryption_keys
-from tests.interruptions import backups, end_state
+from tests.interruptions import backups, end_state, volumes
 from tests.interruptions.operations import Operation
 from tests.interruptions.sites import run_with_output
 
@@ -92,7 +92,7 @@ def test_s3_needs_a_passphrase_before_any_change_and_a_target_that_responds(harn
         code, output = run_with_output(site, "up")
         assert code == 3 and "need a passphrase" in output, output
         assert before == (end_state.keys_in(site.directory), site.machines["cp1"].running())
-        (site.directory / "passphrase").write_text("a long passphrase")
+        (site.directory / "passphrase").write_text(volumes.PASSPHRASE)
         code, output = run_with_output(site, "up")
         assert code == 7 and "cp1 cannot read the backup target: s3://backups/test" in output, output
         assert status(site)[0] == 8
