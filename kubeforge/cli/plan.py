@@ -91,6 +91,7 @@ def plan(
                 packages=packages,
             )
             volume_lines = preview.lines(cluster_inventory, state, result.disruption.removed, common.now())
+            volume_lines += (deleted_volumes := preview.deleted_volumes(cluster_inventory, state))
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
         except errors.MachineError:
             # A lost machine that is still in the inventory ends the plan, just when its copies matter.
@@ -124,7 +125,7 @@ def plan(
             soft_wrap=True,
         )
     if not result.is_empty and assessment.is_installed(state):
-        _print_effects(result.effects)
+        _print_effects(result.effects, lacks_volumes=bool(deleted_volumes))
     if volume_lines:
         common.console.print("\nlocal volumes", style="bold")
         common.print_lines(f"  {line}" for line in volume_lines)
@@ -180,9 +181,9 @@ def _print_steps(result: model.Plan) -> None:
     common.print_lines([f"  {', then '.join(filter(None, (stages, then)))}"])
 
 
-def _print_effects(effects: Effects) -> None:
+def _print_effects(effects: Effects, *, lacks_volumes: bool) -> None:
     common.console.print(f"\n{effects_report.TITLE}", style="bold")
-    common.print_lines(effects_report.lines(effects))
+    common.print_lines(effects_report.lines(effects, lacks_volumes=lacks_volumes))
     if effects.blockers:
         common.console.print(
             f"  `up` stops before it harms a ready pod: {guard.advice(effects, f'add {guard.FLAG}')}.",

@@ -70,7 +70,9 @@ def remove(
     common.require_state(cluster_inventory, state)
     move_volumes = move_volumes or (not yes and _accepts_offer_to_move(cluster_inventory, state, names))
     if move_volumes:
-        volume_actions.vacate(cluster_inventory, state, names, yes=yes, force=force)
+        volume_actions.vacate(
+            cluster_inventory, state, names, yes=yes, force=force, allows_downtime=allow_downtime
+        )
     if not yes:
         common.print_lines(volume_losses.data_loss_warnings(state, names))
         with contextlib.suppress(api_session.ApiError):  # The warnings have said that the API is unavailable.
@@ -92,7 +94,9 @@ def remove(
 
         def move_new_volumes() -> None:
             if move_volumes:
-                volume_actions.vacate_again(cluster_inventory, state, names, view, force=force)
+                volume_actions.vacate_again(
+                    cluster_inventory, state, names, view, force=force, allows_downtime=allow_downtime
+                )
 
         try:
             context = Context(

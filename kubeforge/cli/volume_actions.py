@@ -13,6 +13,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.volumes import agents as agent_calls
 from kubeforge.operations.volumes import (
     copies,
+    disruption,
     holdings,
     listing,
     observation,
@@ -76,13 +77,19 @@ def find_unused_directories(
 
 
 def vacate(
-    inventory: model.Inventory, state: states.ClusterState, nodes: Sequence[str], *, yes: bool, force: bool
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    nodes: Sequence[str],
+    *,
+    yes: bool,
+    force: bool,
+    allows_downtime: bool = False,
 ) -> None:
     """Move all volumes off machines that are about to be removed, or restore them if a machine is lost."""
     copies.require_enabled(inventory)
     agents = agent_calls.Agents(inventory, state)
     with working(agents, "move"):
-        _evacuate(agents, nodes, yes=yes, force=force)
+        _evacuate(agents, nodes, yes=yes, force=force, allows_downtime=allows_downtime)
 
 
 def vacate_again(
@@ -92,6 +99,7 @@ def vacate_again(
     view: progress.Reporter,
     *,
     force: bool,
+    allows_downtime: bool = False,
 ) -> None:
     """Move the volumes that were created since `vacate`. The caller holds the lock, and has the consent."""
 
@@ -101,7 +109,14 @@ def vacate_again(
                 await cordons.cordon(api, node)
 
     api_session.run(state, cordon, repeatable=True)  # With --force, no drain has done that.
-    _evacuate(agent_calls.Agents(inventory, state), nodes, yes=True, force=force, view=view)
+    _evacuate(
+        agent_calls.Agents(inventory, state),
+        nodes,
+        yes=True,
+        force=force,
+        allows_downtime=allows_downtime,
+        view=view,
+    )
 
 
 def _evacuate(
@@ -110,6 +125,7 @@ def _evacuate(
     *,
     yes: bool,
     force: bool,
+    allows_downtime: bool,
     view: progress.Reporter | None = None,
 ) -> None:
     """Return only once the nodes have no volume, also none that was created during the transfers."""
@@ -129,7 +145,15 @@ def _evacuate(
         if not chosen.transfers:
             return
         if rounds_left:
-            confirm_and_run(agents, observed, chosen.transfers, yes=yes, force=force, view=view)
+            confirm_and_run(
+                agents,
+                observed,
+                chosen.transfers,
+                yes=yes,
+                force=force,
+                allows_downtime=allows_downtime,
+                view=view,
+            )
     raise errors.ConvergeError(
         f"new volumes keep appearing on {', '.join(nodes)}", hint="cordon it, and run the command again"
     )
@@ -156,31 +180,42 @@ def confirm_and_run(
     *,
     yes: bool,
     force: bool,
+    allows_downtime: bool,
     dry_run: bool = False,
     view: progress.Reporter | None = None,
 ) -> None:
     """`view` is the caller's reporter, if that is showing progress already."""
-    for line in planning.describe(transfers, observed, common.now()):
+    harm = disruption.assess(agents.state, observed, transfers)
+    refusal = harm.refusal(force=force, allows_downtime=allows_downtime)
+    warnings = [*harm.warnings, *(harm.problems if dry_run or not refusal else ())]
+    for line in (
+        *planning.describe(transfers, observed, common.now()),
+        *(f"warning: {text}" for text in warnings),
+    ):
         if view:
             view.note(line)
         else:
             common.print_lines([line])
     if dry_run:
+        common.print_lines([f"This would be refused: {refusal.hint}"] if refusal else [])
         return
-    if not force and (
+    if not (force or allows_downtime) and (
         pods := [pod for each in transfers if not each.is_source_lost for pod in each.bare_pods]
     ):
         raise errors.ConfigError(
             [f"pod {pod} has to stop, and no controller would recreate it" for pod in pods],
             hint="delete it yourself, or add --force",
         )
+    if refusal:
+        raise refusal
     if not yes and not output.confirm("Continue?"):
         common.exit_declined("nothing was changed")
     with contextlib.ExitStack() as stack:
         if view is None:
             view = stack.enter_context(contextlib.closing(common.create_reporter()))
             view.stage_started("volumes")
-        transfer.Runner(agents, view, force=force).run_all(transfers, common.now)
+        downtime = harm.downtime(view.note, force=force, allows_downtime=allows_downtime)
+        transfer.Runner(agents, view, downtime).run_all(transfers, common.now)
 
 
 def run_selection(
@@ -190,12 +225,21 @@ def run_selection(
     *,
     yes: bool,
     force: bool,
+    allows_downtime: bool,
     dry_run: bool,
 ) -> None:
     """Run the transfers, and then raise errors.ConvergeError for the volumes that have none."""
     if chosen.transfers:
         common.print_warnings(chosen.problems)
-        confirm_and_run(agents, observed, chosen.transfers, yes=yes, force=force, dry_run=dry_run)
+        confirm_and_run(
+            agents,
+            observed,
+            chosen.transfers,
+            yes=yes,
+            force=force,
+            allows_downtime=allows_downtime,
+            dry_run=dry_run,
+        )
     if chosen.problems:
         raise errors.ConvergeError(
             "\n".join(chosen.problems), hint="these volumes are unchanged; see: kubeforge volumes list"

@@ -12,6 +12,7 @@ from rich import table
 from control_plane.lib.volume_copies import records
 from kubeforge import errors
 from kubeforge.cli import common, help, inventories, output, volume_actions
+from kubeforge.operations.effects import guard
 from kubeforge.operations.images.push import format_size
 from kubeforge.operations.volumes import agents as agent_calls
 from kubeforge.operations.volumes import (
@@ -24,6 +25,7 @@ from kubeforge.operations.volumes import (
     transfer,
 )
 from kubeforge.state import encryption
+from kubeforge.workflows import volume_recovery
 
 app = typer.Typer(
     name="volumes",
@@ -50,8 +52,9 @@ Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmat
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would happen.")]
 Force = Annotated[
     bool,
-    typer.Option("--force", help="Ignore PodDisruptionBudgets, and delete pods that have no controller."),
+    typer.Option("--force", help=f"Ignore PodDisruptionBudgets. This implies {guard.FLAG}."),
 ]
+AllowDowntime = Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)]
 
 
 @inventories.with_inventory_options
@@ -141,7 +144,8 @@ def restore(
         typer.Option(
             "--at",
             metavar="TIME|COPY",
-            help="Use this copy, or the last one until this time (UTC). Default: the newest.",
+            help="Use this copy, or the last one until this time (UTC). Default: the newest "
+            "crash-consistent one.",
             show_default=False,
         ),
     ] = "",
@@ -153,6 +157,8 @@ def restore(
     yes: Yes = False,
     dry_run: DryRun = False,
     force: Force = False,
+    allow_downtime: AllowDowntime = False,
+    allow_data_loss: common.AllowDataLossOption = False,
     inventory: common.InventoryOption = None,
 ) -> None:
     """Restore volumes from their copies: in place, into a new PVC, or on other nodes if theirs is lost."""
@@ -173,10 +179,14 @@ def restore(
         new = [name for name in wanted if into or _is_deleted(observed, name)]
         volumes = [observed.find(name) for name in wanted if name not in new]
         volumes += selection.missing_volumes(observed, node) if node else ()
-        chosen = selection.restores(observed, catalog, volumes, at, to)
+        observed = observation.measure(agents, observed, volumes)
+        chosen = selection.restores(observed, catalog, volumes, at, to, allows_data_loss=allow_data_loss)
+        chosen.problems.extend(selection.stranded_volumes(observed, node) if node else ())
         for name in new:
             chosen += selection.new_volume(observed, catalog, name, into, at, to)
-        volume_actions.run_selection(agents, observed, chosen, yes=yes, dry_run=dry_run, force=force)
+        volume_actions.run_selection(
+            agents, observed, chosen, yes=yes, dry_run=dry_run, force=force, allows_downtime=allow_downtime
+        )
     if not chosen.transfers:
         common.print_lines([f"{node} lacks no volume."])
 
@@ -198,6 +208,7 @@ def move(
     yes: Yes = False,
     dry_run: DryRun = False,
     force: Force = False,
+    allow_downtime: AllowDowntime = False,
     inventory: common.InventoryOption = None,
 ) -> None:
     """Move volumes to another node. Their pods stop while the last changes are copied and compared."""
@@ -213,19 +224,25 @@ def move(
         observed = observation.observe(agents)
         _require_known_nodes(observed, [node])
         chosen = selection.moves(agents, observed, wanted, [node] if node else [], to)
-        volume_actions.run_selection(agents, observed, chosen, yes=yes, dry_run=dry_run, force=force)
+        volume_actions.run_selection(
+            agents, observed, chosen, yes=yes, dry_run=dry_run, force=force, allows_downtime=allow_downtime
+        )
     if not chosen.transfers:
         common.print_lines(["No volume has to move."])
 
 
 @inventories.with_inventory_options
 def resume(inventory: common.InventoryOption = None) -> None:
-    """Finish an interrupted move or restore if it had begun to switch, and otherwise undo it."""
+    """Finish an interrupted move or restore if it had begun to switch, and otherwise undo it.
+
+    After an interrupted `kubeforge restore`, also restore the volumes that the cluster lacks.
+    """
     agents = _open(inventory, needs_backups=False)
     with volume_actions.working(agents, "resume"), contextlib.closing(common.create_reporter()) as view:
         unreachable = transfer.Runner(agents, view).release_leftovers()
+        volume_recovery.resume(agents.inventory, agents.state, view, common.now)
     exception = (
-        f", except perhaps on {', '.join(unreachable)}, which cannot be reached" if unreachable else ""
+        f", except perhaps on {', '.join(unreachable)}, which cannot be inspected" if unreachable else ""
     )
     common.print_lines([f"No move or restore is unfinished{exception}."])
 

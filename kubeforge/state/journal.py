@@ -23,6 +23,8 @@ from kubeforge.state import local as states
 RecordT = TypeVar("RecordT")
 ADOPTION, MIGRATION, ROTATION = "adoption", "migration", "rotation"
 REMOVAL, RESTORE, ROLLOUT, VOLUMES = "removal", "restore", "rollout", "volumes"
+MISSING_VOLUMES = "missing-volumes"
+"""The last part of a restore, which outlasts its entry: the volumes that lack files get their copies."""
 UP = "kubeforge up"
 NEW_ROTATION, CONVERGE = "new rotation", "converge"
 """Parts of commands: a rotation that could wait, and a run of the stages that is no step of a migration."""
@@ -118,7 +120,7 @@ def read(state: states.ClusterState) -> tuple[Entry, ...]:
     has_steps = state.migration_file.exists() or rotation_targets(state)
     return tuple(
         entry
-        for kind in (ADOPTION, MIGRATION, ROTATION, RESTORE, REMOVAL, ROLLOUT, VOLUMES)
+        for kind in (ADOPTION, MIGRATION, ROTATION, RESTORE, REMOVAL, ROLLOUT, VOLUMES, MISSING_VOLUMES)
         for entry in entries(state, kind)
         if not (has_steps and kind == ROLLOUT and entry.command == UP)
     )

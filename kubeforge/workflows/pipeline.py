@@ -14,7 +14,7 @@ from kubeforge import api_session, errors, waiting
 from kubeforge.inventory import applied, model
 from kubeforge.stages.verify import public_ports
 from kubeforge.state import journal
-from kubeforge.workflows import address_changes, installation, preparation
+from kubeforge.workflows import address_changes, installation, preparation, volume_recovery
 from kubeforge.workflows.context import Context as Context
 from kubeforge.workflows.context import Outcome as Outcome
 from kubeforge.workflows.context import update_outcome
@@ -242,6 +242,7 @@ def run(
             return outcome
     if context.scope.limit is None and "remove_replaced" in outcome.stages:
         applied.finish(context.state, outcome.inventory)
+        volume_recovery.restore_missing_volumes(context, outcome.inventory)
     return outcome
 
 

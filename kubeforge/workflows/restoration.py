@@ -144,6 +144,7 @@ def run(
     if setup.migration:
         migration_record.write(state, schedule.rewind(setup.migration, setup.target))
         view.note(f"warning: {migration_record.describe(state)}")
+    volume_recovery.record(inventory, state)
     journal.write(state, entry)
     datastore.replace_data(inventory, state, backup.backup.data, plan.changes, view.step)
     try:
@@ -168,14 +169,8 @@ def run(
         for warning in warnings:
             view.note(f"warning: {warning}")
         view.stage_started("verify")
-        try:
-            verify.run(inventory, state, view.step, reachable if unreachable else None)
-        except errors.KubeforgeError:
-            if has_copies:
-                view.note(f"warning: {volume_recovery.ADVICE}")
-            raise
-        if has_copies:
-            volume_recovery.restore_missing_volumes(context, inventory, new_names)
+        verify.run(inventory, state, view.step, reachable if unreachable else None)
+        volume_recovery.restore_missing_volumes(context, inventory, new_names)
         for warning in scheduled.back_up_after_change(inventory, state, view.step) if setup.installs else ():
             view.note(f"warning: {warning}")
     except KeyboardInterrupt as error:

@@ -102,3 +102,17 @@ def test_remove_moves_a_volume_that_is_created_meanwhile(harness, monkeypatch, m
         assert rows_on(site, "w1") == {*workloads.LEDGER_VOLUMES.values(), workloads.LATE_VOLUME}
         (pv,) = (obj for obj in site.cluster.objects() if meta.name_of(obj) == workloads.LATE_VOLUME)
         assert records.node_of(pv) == "w1" and not meta.is_deleting(pv)
+
+
+@pytest.mark.parametrize("command", ["up", "volumes resume"])
+def test_interrupted_restore_remembers_the_volumes_that_lack_their_files(harness, command):
+    restore = "restore {directory}/backup.tar --yes"
+    with harness.site(MOVE._replace(preparation=("volumes backup", "backup {directory}/backup.tar"))) as site:
+        shutil.rmtree(site.machines["w2"].path(volumes.DIRECTORY))
+        site.kill_after(restore, "w2 volume stage rows")
+        code, output = run_with_output(site, "status")
+        assert code and "The restore of the missing volumes was interrupted" in output, output
+        assert site.run(command).code == 0, site.output()
+        assert rows_on(site, "w2") == set(workloads.LEDGER_VOLUMES.values())
+        site.settle()
+        assert site.run("status").code == 0, site.output()

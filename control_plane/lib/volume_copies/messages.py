@@ -6,7 +6,7 @@ be repeated after an interruption.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -59,6 +59,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     consistency: Consistency
     bytes: Count
     added_bytes: Count
+    disk_bytes: Count | None = None
 
 
 # ---- from the installer to a node
@@ -85,7 +86,9 @@ class Backup(_Request, frozen=True, kw_only=True):
 class Stage(_Request, frozen=True, kw_only=True):
     """Restores ``copy`` next to ``volume``, with a quota of ``size`` bytes.
 
-    A ``preliminary`` request is skipped if this node's restic could not build on its result.
+    A ``preliminary`` request is skipped if this node's restic could not build on its result. An ``urgent``
+    one fails soon if volume-store does. ``check`` only reads the whole copy. ``replace`` first deletes the
+    volume's files, which must be held.
     """
 
     volume: VolumeName
@@ -93,6 +96,8 @@ class Stage(_Request, frozen=True, kw_only=True):
     grant: str
     size: int
     preliminary: bool = False
+    urgent: bool = False
+    mode: Literal["beside", "check", "replace"] = "beside"
 
 
 class Digest(_Request, frozen=True, kw_only=True):

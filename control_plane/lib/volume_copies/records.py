@@ -61,6 +61,8 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
     consistency: Consistency
     bytes: Count
     added_bytes: Count
+    disk_bytes: Count | None = None
+    """What the files took on their disk, where ``bytes`` includes holes. Release 0.7 did not record it."""
 
     def __post_init__(self) -> None:
         _require_plausible(self.time)

@@ -67,6 +67,8 @@ class Restic:
         self, program: str, repository: Connection | Directory, cache: str, source: Directory | None = None
     ) -> None:
         self._program, self._repository, self._cache, self._source = program, repository, cache, source
+        self.watchdog: Callable[[], None] = lambda: None
+        """It is called regularly during every command, and can stop it with an error."""
 
     @functools.cached_property
     def version(self) -> tuple[int, ...]:
@@ -133,7 +135,7 @@ class Restic:
             ) as process,
         ):
             try:
-                _wait(process, tick)
+                _wait(process, tick, self.watchdog)
             finally:
                 _stop(process)
             return Result(process.returncode, _tail(stdout), _tail(stderr))
@@ -169,12 +171,15 @@ def _memory_file(content: bytes) -> Iterator[str]:
         yield f"/proc/{os.getpid()}/fd/{file.fileno()}"
 
 
-def _wait(process: subprocess.Popen[bytes], tick: Callable[[int], None]) -> None:
+def _wait(
+    process: subprocess.Popen[bytes], tick: Callable[[int], None], watchdog: Callable[[], None]
+) -> None:
     progress, progress_time = 0, time.monotonic()
     while True:
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(_TICK_SECONDS)
             return
+        watchdog()
         read_bytes = _bytes_read(process.pid)
         tick(read_bytes or 0)
         if read_bytes is None or read_bytes > progress + _PROGRESS_BYTES:

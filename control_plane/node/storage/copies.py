@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.component_base import subprocesses
+from control_plane.component_base import disk_reserve, subprocesses
 from control_plane.lib.files import atomic_write
 from control_plane.node.storage import cloning, directories, pausing
 
@@ -79,6 +79,7 @@ class Copies:
         if name not in self._completed_clones and not self._volume_directories.has_volume(name):
             async with self._staging_directory(name, origin) as path:
                 self._volume_directories.apply_quota(name, path, size)
+                free_bytes = min(free_bytes, disk_reserve.free_bytes(self._volume_directories.path))
                 await _run_copier(self._data_directory_of(origin), path, free_bytes, self._kubeconfig)
             self._completed_clones.add(name)
 
@@ -111,6 +112,7 @@ class Copies:
             data = os.path.join(path, "data")
             os.mkdir(data, 0o700)
             source = self._volume_directories.volume_path(volume)
+            room = min(room, disk_reserve.free_bytes(self._volume_directories.path))
             used_bytes, paused_at = await _run_copier(source, data, room, self._kubeconfig)
             snapshot = Snapshot(volume=volume, created=paused_at or now, size=size, used=used_bytes)
             atomic_write.write(os.path.join(path, "about.json"), msgspec.json.encode(snapshot))

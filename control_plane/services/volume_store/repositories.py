@@ -244,6 +244,7 @@ class Repositories:
                 consistency=report.consistency,
                 bytes=report.bytes,
                 added_bytes=report.added_bytes,
+                disk_bytes=report.disk_bytes,
             )
             self.record(copy)
         return copy

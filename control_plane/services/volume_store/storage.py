@@ -17,13 +17,14 @@ from typing import Final, Protocol
 
 import msgspec
 
+from control_plane.component_base import disk_reserve
 from control_plane.lib.datastore_files import archive
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket, credentials, signature
 
 SUBDIRECTORY: Final = "volumes"
 MAX_RESERVED_BYTES: Final = 20 << 30
-"""A directory target keeps a tenth of its disk free, but no more than this. The datastore may be there."""
+"""A directory target keeps a tenth of its disk free, up to this, for the datastore. Pods may need more."""
 _MAX_RESERVED_SCRATCH_BYTES: Final = 1 << 30
 _UPLOADS: Final = 8
 """Concurrent uploads to object storage, each of which holds a part in memory."""
@@ -121,6 +122,8 @@ class DirectoryStorage:
 
     def check_free_space(self, size: int) -> None:
         _check_free_space(str(self.root), size, MAX_RESERVED_BYTES)
+        if disk_reserve.free_bytes(str(self.root)) < max(size, 1):
+            raise OSError(errno.ENOSPC, f"the disk of {self.root} is nearly full")
 
 
 def _check_free_space(directory: str, size: int, max_reserved_bytes: int) -> None:

@@ -57,7 +57,10 @@ def assess(
         return model.Effects(notes=tuple(disruption.notes))
 
     async def compare(api: rest.Client) -> _Assessment:
-        assessment = _Assessment(await snapshot.read(api), inventory, disruption)
+        cluster = await snapshot.read(api)
+        for name, volume in disruption.transferred.items():
+            cluster.objects["PersistentVolume"][Ref("PersistentVolume", "", name)] = volume
+        assessment = _Assessment(cluster, inventory, disruption)
         await assessment.check_admission(api)
         return assessment
 

@@ -40,6 +40,8 @@ class Disruption(msgspec.Struct, kw_only=True):
     rebooted: dict[str, str] = {}
     """Nodes whose containers restart in place."""
     replacements: list[Replacement] = []
+    transferred: dict[str, Object] = {}
+    """The PersistentVolumes whose pods stop for a move or a restore, by name, as they will be."""
     deleted: dict[Ref, str] = {}
     updated: dict[Ref, str] = {}
     """Workloads that get a new pod template."""
@@ -62,6 +64,7 @@ class Disruption(msgspec.Struct, kw_only=True):
             or self.drained
             or self.rebooted
             or self.replacements
+            or self.transferred
             or self.deleted
             or self.updated
             or self.changes_nodes

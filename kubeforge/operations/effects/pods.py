@@ -16,11 +16,12 @@ from kubeforge.operations.migration import node_by_node
 from kubeforge.stages.builtin_objects import node_labeling, workloads
 
 Action = Literal[
-    "remove", "drain", "move", "retire", "migrate", "expel", "reboot", "update", "delete", "keep"
+    "remove", "drain", "move", "retire", "migrate", "transfer", "expel", "reboot", "update", "delete", "keep"
 ]
-"""The first five are evictions: from a node that is removed, one that is drained and comes back, one that
-the pod or its DaemonSet no longer fits, and for a migration. With `expel`, the kubelet stops the pod. With
-`keep`, it keeps running, but the change takes away something that its replacement may need."""
+"""The first six are evictions: from a node that is removed, one that is drained and comes back, one that
+the pod or its DaemonSet no longer fits, for a migration, and for a move or a restore of its volume. With
+`expel`, the kubelet stops the pod. With `keep`, it keeps running, but the change takes away something that
+its replacement may need."""
 _SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _DEFAULT_SCHEDULER = "default-scheduler"
 
@@ -45,11 +46,11 @@ class Fate(msgspec.Struct, kw_only=True):
 
     @property
     def is_evicted(self) -> bool:
-        return self.action in ("remove", "drain", "move", "retire", "migrate")
+        return self.action in ("remove", "drain", "move", "retire", "migrate", "transfer")
 
     @property
     def is_replaced(self) -> bool:
-        return self.action in ("remove", "drain", "move", "migrate", "expel")
+        return self.action in ("remove", "drain", "move", "migrate", "transfer", "expel")
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -149,6 +150,8 @@ class Forecast:
             if pinned_node and fate.action in ("remove", "move", "expel"):
                 state = "is removed" if fate.action == "remove" else "would reject it"
                 fate.obstacle = fate.obstacle or f"its template names the node {pinned_node}, which {state}"
+            if pinned_node and self._transfer_targets(pod) - {pinned_node}:
+                fate.obstacle = fate.obstacle or f"its template names the node {pinned_node}"
             fate.needs_node = not (
                 fate.obstacle
                 or pinned_node
@@ -165,6 +168,8 @@ class Forecast:
                 return "delete", change.deleted[ref]
         if name in change.removed:
             return None if is_daemon else ("remove", change.removed[name])
+        if targets := self._transfer_targets(pod):
+            return "transfer", "its volume is restored" if name in targets else "its volume is moved"
         readmits = name in self._readmitting
         if cause := node_labeling.why_displaced(pod, node, self._future[name], is_admitted_again=readmits):
             return "retire" if is_daemon else "move", cause
@@ -182,6 +187,11 @@ class Forecast:
             return "reboot", change.rebooted[name]
         loss = self._new_dependency_loss(pod, owner, node)
         return loss or (("keep", cause) if (cause := self._lower_limit(pod)) else None)
+
+    def _transfer_targets(self, pod: Object) -> set[str]:
+        transferred = self._disruption.transferred
+        volumes = requirements.bound_volumes(pod, self._cluster).values() if transferred else ()
+        return {nodes.local_node_of(volume) for volume in volumes if meta.name_of(volume) in transferred}
 
     def _lower_limit(self, pod: Object) -> str:
         resource = self._lacking_resources.get(meta.uid_of(pod))

@@ -26,7 +26,7 @@ _VERBS = {"down": "would stay down", "blocked": "could not be evicted", "at_risk
 _LABEL_WIDTH = 12
 
 
-def lines(effects: model.Effects) -> list[str]:
+def lines(effects: model.Effects, *, lacks_volumes: bool = False) -> list[str]:
     """Return the rows that `plan` prints below the title."""
     result = [] if effects.is_known else _rows("not known", ["the API did not respond"])
     result += _rows("not known", [clip(effects.failure)] if effects.failure else [])
@@ -36,7 +36,7 @@ def lines(effects: model.Effects) -> list[str]:
         matching = (effect for effect in effects.workloads if effect.outcome == outcome)
         result += _rows(label, ["\n".join(_describe(effect)) for effect in matching])
     if not result:
-        result.append("  no pod restarts, and no data is lost")
+        result.append("  no pod restarts" if lacks_volumes else "  no pod restarts, and no data is lost")
     return result + _rows("note", [clip(note) for note in effects.notes])
 
 

@@ -144,8 +144,12 @@ def take_over(agents: agent_calls.Agents) -> set[str]:
     return {volume for outcome in outcomes for volume in outcome.result()}
 
 
-def choose(catalog: Catalog, candidates: Sequence[records.Copy], at: str) -> records.Copy | None:
-    """Return the newest copy, the one with the ID `at`, or the newest that is not later than the time `at`.
+def choose(
+    catalog: Catalog, candidates: Sequence[records.Copy], at: str, *, accepts_live: bool = False
+) -> records.Copy | None:
+    """Return the copy with the ID `at`, or else the newest that is not later than the time `at`, if given.
+
+    Unless it `accepts_live` copies, an older one of the same volume is preferred if it is crash-consistent.
 
     Raises: errors.UsageError for an invalid time, errors.StateError if the copy's key is missing.
     """
@@ -153,6 +157,10 @@ def choose(catalog: Catalog, candidates: Sequence[records.Copy], at: str) -> rec
     if at and not matches:
         limit = _parse_time(at)
         matches = [copy for copy in candidates if copy.time.replace(microsecond=0) <= limit]
+    if not accepts_live:
+        matches = [
+            copy for copy in matches if copy.is_crash_consistent and copy.volume == matches[-1].volume
+        ] or matches
     if matches and (reason := catalog.locked.get(matches[-1].volume)):
         raise errors.StateError(
             f"the copies of PVC {matches[-1].claim} have another cluster's key, and {reason}",

@@ -10,14 +10,15 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.volume_copies import messages, records
-from kubeforge import api_session, errors
+from kubeforge import api_session, errors, fan_out
 from kubeforge.operations.volumes import agents as agent_calls
 
 
 class Observed(msgspec.Struct, frozen=True, kw_only=True):
     """`pods` are those that have not finished. `disks` has the nodes that can be reached.
 
-    The `leaving` nodes are no longer in the inventory.
+    `failures` says why others that can be reached cannot work on volumes. The `leaving` nodes are no
+    longer in the inventory.
     """
 
     pvs: dict[str, Object]
@@ -26,6 +27,8 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     nodes: dict[str, Object]
     namespaces: dict[str, dict[str, str]]
     disks: dict[str, messages.Reply] = {}
+    failures: dict[str, str] = {}
+    used_bytes: dict[str, int] = {}
     leaving: frozenset[str] = frozenset()
 
     def local_volumes(self, node: str = "") -> list[str]:
@@ -74,6 +77,10 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     def is_opted_out(self, volume: str) -> bool:
         return records.policy_of(self.pvc_of(volume)).mode == "off"
 
+    def accepts_live_copies(self, volume: str) -> bool:
+        """Return whether the PVC has chosen copies that are not crash-consistent."""
+        return meta.annotations_of(self.pvc_of(volume) or {}).get(records.MODE) == "live"
+
     def has_files(self, node: str, volume: str) -> bool:
         return node in self.disks and volume in self.disks[node].volumes
 
@@ -91,6 +98,8 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
 
         Raises: errors.MachineError if only this computer cannot reach it.
         """
+        if node in self.failures:
+            return False
         if node not in self.disks and self.is_ready(node):
             raise errors.MachineError(
                 [f"{node} cannot be reached, but its Node is Ready, so its pods may still be writing"],
@@ -129,16 +138,31 @@ def observe(agents: agent_calls.Agents) -> Observed:
         )
 
     observed = api_session.run(agents.state, read, doing="reading the volumes")
-    disks = agents.inspect(observed.nodes.keys() & agents.nodes)
-    return msgspec.structs.replace(observed, disks=disks, leaving=frozenset(agents.leaving))
+    outcomes = fan_out.outcomes(
+        lambda node: agents.ask_node(node, messages.Inspect()),
+        sorted(observed.nodes.keys() & agents.nodes),
+        expected=(agent_calls.Unreachable, agent_calls.Failed),
+        read_only=True,
+    )
+    return msgspec.structs.replace(
+        observed,
+        disks={outcome.item: outcome.result() for outcome in outcomes if not outcome.error},
+        failures={
+            outcome.item: outcome.error.message
+            for outcome in outcomes
+            if isinstance(outcome.error, agent_calls.Failed)
+        },
+        leaving=frozenset(agents.leaving),
+    )
 
 
-def measure(agents: agent_calls.Agents, observed: Observed, volumes: Collection[str]) -> dict[str, int]:
-    """Return the bytes that the volumes use. Those that cannot be reached are left out."""
+def measure(agents: agent_calls.Agents, observed: Observed, volumes: Collection[str]) -> Observed:
+    """Add the `used_bytes` of the volumes. Those that cannot be reached are left out."""
     nodes = {volume: records.node_of(observed.pvs[volume]) for volume in volumes}
-    replies = agents.inspect(observed.disks.keys() & nodes.values(), volumes)
-    return {
+    replies = agents.inspect(observed.disks.keys() & nodes.values(), volumes, skips_failures=True)
+    used_bytes = {
         volume: replies[node].used_bytes[volume]
         for volume, node in nodes.items()
         if node in replies and volume in replies[node].used_bytes
     }
+    return msgspec.structs.replace(observed, used_bytes=used_bytes)

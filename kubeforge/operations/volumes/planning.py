@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import meta, node_storage
+from control_plane.api import meta, node_storage, quantity
 from control_plane.api.meta import Object
 from control_plane.lib.volume_copies import records
-from kubeforge import errors
+from kubeforge import data_loss, errors
 from kubeforge.operations import scheduler_filters
 from kubeforge.operations.images.push import format_size
 from kubeforge.operations.volumes import listing, rebinding
@@ -28,7 +28,8 @@ class _NoRoom(errors.ConfigError):
 class Item(msgspec.Struct, frozen=True, kw_only=True):
     """A volume, and the `copy` that it gets. Without one, it is moved. `inode` is its staged directory's.
 
-    `at` is the time or ID by which the administrator has chosen the copy.
+    `at` is the time or ID by which the administrator has chosen the copy. `alternatives` describe others that
+    may be meant.
     """
 
     pv: Object
@@ -37,6 +38,18 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
     at: str = ""
     is_opted_out: bool = False
     inode: int = 0
+    alternatives: tuple[str, ...] = ()
+
+    @classmethod
+    def restoring(cls, pv: Object, copy: records.Copy, at: str, alternatives: Iterable[str]) -> Item:
+        size = copy.bytes if copy.disk_bytes is None else copy.disk_bytes
+        return cls(pv=pv, bytes=size, copy=copy, at=at, alternatives=tuple(alternatives))
+
+    @property
+    def least_bytes(self) -> int:
+        """If a copy does not say what it takes on a disk, whatever exceeds its PVC's size may be holes."""
+        is_known = self.copy is None or self.copy.disk_bytes is not None
+        return self.bytes if is_known else min(self.bytes, quantity.value(records.claim_of(self.pv).size))
 
     @property
     def volume(self) -> str:
@@ -52,7 +65,8 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     """Volumes that switch together. `source` is empty for a new PVC, and is `target` for a restore in place.
 
     `stops` are the pods that have to stop, and `bare_pods` those of them that nothing recreates. If it
-    `uses_present_files`, nothing is copied, because only the target has the volumes.
+    `uses_present_files`, nothing is copied, because only the target has the volumes. If it
+    `deletes_present_files`, it does so before it fetches the copies, which do not fit next to them.
     """
 
     items: tuple[Item, ...]
@@ -60,6 +74,7 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     target: str
     is_source_lost: bool = False
     uses_present_files: bool = False
+    deletes_present_files: bool = False
     stops: tuple[str, ...] = ()
     bare_pods: tuple[str, ...] = ()
 
@@ -102,7 +117,8 @@ class Placement:
         }
         if wanted and wanted not in self._eligible:
             raise errors.ConfigError(
-                [f"{wanted} is not a ready node that can be reached"], hint="see: kubeforge status"
+                [observed.failures.get(wanted) or f"{wanted} is not a ready node that can be reached"],
+                hint="see: kubeforge status",
             )
 
     def choose(
@@ -114,7 +130,7 @@ class Placement:
 
         Raises: errors.ConfigError.
         """
-        needed, reasons = sum(item.bytes for item in items), []
+        needed, reasons = sum(item.least_bytes for item in items), []
         candidates = [self._wanted] if self._wanted else sorted(self._eligible, key=self._preference)
         for node in (node for node in candidates if node != source):
             pvs = self._pvs | {item.volume: rebinding.pv_on_node(item.pv, node) for item in items}
@@ -130,12 +146,15 @@ class Placement:
                 self._placed_pods += map(meta.uid_of, pods)
                 return node
         raise _NoRoom(
-            [f"no other node can take {', '.join(item.title for item in items)}", *reasons[:10]],
+            [
+                f"no other node can take {', '.join(item.title for item in items)}",
+                *(*reasons, *self._observed.failures.values())[:10],
+            ],
             hint="add a node, or make room on one",
         )
 
-    def reserve_in_place(self, items: Sequence[Item]) -> None:
-        """Make sure that copies fit next to the present files, which are kept.
+    def reserve_in_place(self, items: Sequence[Item], present_bytes: int, *, allows_data_loss: bool) -> bool:
+        """Reserve space for copies, and return whether that takes the deletion of the present files.
 
         Raises: errors.ConfigError.
         """
@@ -145,19 +164,38 @@ class Placement:
                 [f"{items[0].title} is on {node}, which is not lost"],
                 hint="restore it in place without --to, or see: kubeforge volumes move --help",
             )
-        if needed > (free_bytes := self._free_bytes[node]):
-            raise _NoRoom(
-                [
-                    f"{', '.join(item.title for item in items)} needs {format_size(needed)}, and {node} has "
-                    f"{format_size(free_bytes)} free. Free some space there, or use another node with --into"
-                ]
-            )
+        free_bytes = self._free_bytes[node]
+        shortage = (
+            f"{', '.join(item.title for item in items)} needs {format_size(needed)}, and {node} has "
+            f"{format_size(free_bytes)} free. Free some space there, or use another node with --into"
+        )
+        if deletes := free_bytes < needed <= free_bytes + present_bytes:
+            if not allows_data_loss:
+                raise _NoRoom([f"{shortage}. To delete its present files first, add {data_loss.FLAG}"])
+            needed -= present_bytes
+        elif (
+            needed := needed if needed <= free_bytes else sum(item.least_bytes for item in items)
+        ) > free_bytes:
+            raise _NoRoom([shortage])
         self._free_bytes[node] -= needed
+        return deletes
 
     def _preference(self, node: str) -> tuple[bool, int, str]:
         """A volume without pods should not end up where they may be unable to run."""
         spec = self._observed.nodes[node]["spec"]
         return bool(spec.get("taints") or spec.get("unschedulable")), -self._free_bytes[node], node
+
+    def _existing_volumes(self, pod: Object) -> list[Object]:
+        """A pod's other PVCs may have yet to be restored or provisioned, and then follow it."""
+
+        def is_bound(source: Object) -> bool:
+            pvc = self._observed.pvcs.get(f"{meta.namespace_of(pod)}/{source['claimName']}")
+            return bool(pvc and pvc["spec"].get("volumeName"))
+
+        volumes = pod["spec"].get("volumes") or ()
+        return [
+            item for item in volumes if not (source := item.get("persistentVolumeClaim")) or is_bound(source)
+        ]
 
     def _why_pods_do_not_fit(self, pods: Sequence[Object], pvs: Mapping[str, Object]) -> str:
         if not pods:
@@ -166,7 +204,7 @@ class Placement:
         reasons = scheduler_filters.run(
             nodes=list(observed.nodes.values()),
             pods=[
-                pod | {"spec": {"nodeName": ""} | pod["spec"]}
+                pod | {"spec": {"nodeName": ""} | pod["spec"] | {"volumes": self._existing_volumes(pod)}}
                 for pod in observed.pods
                 if meta.uid_of(pod) in uids or (pod["spec"].get("nodeName") and not meta.is_deleting(pod))
             ],
@@ -200,11 +238,9 @@ def _transfer(
     )
 
 
-def plan_moves(
-    observed: Observed, groups: Sequence[Sequence[str]], used_bytes: Mapping[str, int], placement: Placement
-) -> Selection:
+def plan_moves(observed: Observed, groups: Sequence[Sequence[str]], placement: Placement) -> Selection:
     """Raises: errors.MachineError."""
-    result = Selection([])
+    result, used_bytes = Selection([]), observed.used_bytes
     for group in groups:
         node = records.node_of(observed.pvs[group[0]])
         items = [
@@ -214,6 +250,9 @@ def plan_moves(
             for name in group
         ]
         if missing := [item.title for item in items if item.volume not in used_bytes]:
+            if node in observed.failures:
+                result.problems.append(f"{', '.join(missing)} cannot be moved: {observed.failures[node]}")
+                continue
             reason = "cannot be reached" if node not in observed.disks else "has lost the directory"
             result.problems.append(
                 f"{', '.join(missing)} cannot be moved, because {node} {reason}. "
@@ -237,7 +276,7 @@ def plan_switch(observed: Observed, group: Sequence[str], placement: Placement) 
 
 
 def plan_restores(
-    observed: Observed, chosen: Mapping[str, records.Copy], placement: Placement, at: str = ""
+    observed: Observed, chosen: Mapping[str, Item], placement: Placement, *, allows_data_loss: bool = False
 ) -> Selection:
     """Restore each volume in place, or on another node if its own is lost.
 
@@ -245,17 +284,21 @@ def plan_restores(
     """
     result = Selection([])
     for group in observed.groups(chosen):
-        items = [
-            Item(pv=observed.pvs[name], bytes=chosen[name].bytes, copy=chosen[name], at=at)
-            for name in group
-            if name in chosen
-        ]
+        items = [chosen[name] for name in group if name in chosen]
+        if (node := records.node_of(items[0].pv)) in observed.failures:
+            result.problems.append(
+                f"{', '.join(item.title for item in items)} cannot be restored: {observed.failures[node]}. "
+                "To restore it on another node, power that one off"
+            )
+            continue
         try:
-            if observed.is_lost(records.node_of(items[0].pv)):
+            if observed.is_lost(node):
                 result.transfers.append(_transfer(observed, items, placement, set(group) - chosen.keys()))
-            else:
-                placement.reserve_in_place(items)
-                result.transfers.append(_transfer(observed, items, None))
+                continue
+            present_bytes = sum(observed.used_bytes.get(item.volume, 0) for item in items)
+            deletes = placement.reserve_in_place(items, present_bytes, allows_data_loss=allows_data_loss)
+            transfer = _transfer(observed, items, None)
+            result.transfers.append(msgspec.structs.replace(transfer, deletes_present_files=deletes))
         except _NoRoom as error:
             result.problems.append(error.message)
     return result
@@ -287,15 +330,21 @@ def describe(transfers: Sequence[Transfer], observed: Observed, now: datetime.da
             for node in observed.other_holders(item.volume) if source else ():
                 command = switch_command(item.pv, node)
                 yield f"  not used    the files on {node}, which may be newer; to use them, run: {command}"
-            if observed.has_files(source, item.volume):
+            yield from (f"  not used    {alternative}" for alternative in item.alternatives)
+            if observed.has_files(source, item.volume) and transfer.deletes_present_files:
+                yield f"  data lost   the present files on {source}, to make room for the copy"
+            elif observed.has_files(source, item.volume):
                 yield f"  data kept   the present files, as replaced-{item.volume}-TIME on {source}"
         if transfer.stops:
             yield f"  stops       {', '.join(transfer.stops)}"
         if transfer.bare_pods:
             yield f"  deletes     {', '.join(transfer.bare_pods)}, which no controller recreates"
         if transfer.stops and not transfer.is_source_lost:
-            read_bytes = sum(item.bytes for item in transfer.items) if transfer.is_move else 0
+            is_read = transfer.is_move or transfer.deletes_present_files
+            read_bytes = sum(item.bytes for item in transfer.items) if is_read else 0
             seconds = datetime.timedelta(seconds=_SWITCH_SECONDS + read_bytes / _BYTES_PER_SECOND)
             yield f"  downtime    about {listing.format_age(seconds)}, plus the pods' own restart"
+    for node in sorted({transfer.target for transfer in transfers if not observed.is_ready(transfer.target)}):
+        yield f"{node} is not ready, so the pods of these volumes cannot start until it is repaired."
     for node in sorted({transfer.source for transfer in transfers if transfer.is_source_lost}):
         yield f"{node} must be powered off. If it is only cut off, its pods keep writing to their old files."

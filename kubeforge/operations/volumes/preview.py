@@ -1,19 +1,21 @@
-"""The part of `plan` that says how the volumes of leaving and lost nodes can be saved."""
+"""The part of `plan` that says how the volumes of leaving and lost nodes, and deleted ones, can be saved."""
 
 from __future__ import annotations
 
+import collections
 import datetime
 import shlex
 from collections.abc import Collection, Iterator
 
 from control_plane.api import meta, node_storage
-from control_plane.api.resources import NODES, PERSISTENT_VOLUMES
+from control_plane.api.resources import NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from control_plane.client import rest
 from control_plane.lib.volume_copies import records
 from kubeforge import api_session, errors
 from kubeforge.inventory import model
+from kubeforge.operations.effects import report
 from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import observation, planning, selection
+from kubeforge.operations.volumes import copies, observation, planning, rebinding, selection
 from kubeforge.state import local as states
 
 
@@ -33,6 +35,36 @@ def lines(
         return list(_describe(agent_calls.Agents(inventory, state), nodes, removed, now))
     except errors.KubeforgeError as error:
         return f"The volumes of {', '.join(nodes)} cannot be planned: {error.message}".splitlines()
+
+
+def deleted_volumes(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
+    """Name the PVCs whose data is left only in copies. One that is created again starts empty."""
+    if not (inventory.settings.backup.volumes and state.super_admin_kubeconfig.exists()):
+        return []
+
+    async def read(api: rest.Client) -> tuple[set[str], dict[str, meta.Object]]:
+        pvs, pvcs = (
+            (await api.list(PERSISTENT_VOLUMES)).items,
+            (await api.list(PERSISTENT_VOLUME_CLAIMS)).items,
+        )
+        return set(map(meta.name_of, pvs)), {str(meta.key_of(pvc)): pvc for pvc in pvcs}
+
+    try:
+        volumes, pvcs = api_session.run(state, read, patience=api_session.Patience.BRIEF)
+        catalog = copies.read_catalog(agent_calls.Agents(inventory, state))
+    except errors.KubeforgeError:
+        return []  # This plan may be the one that installs or repairs volume-store.
+    by_name, result = collections.defaultdict[str, list[records.Copy]](list), list[str]()
+    for copy in (copy for copy in catalog.copies if copy.volume not in volumes and copy.claim.name):
+        by_name[str(copy.claim)].append(copy)
+    for name, earlier in sorted(by_name.items()):
+        offer = selection.offer_earlier_copy(earlier)
+        if name not in pvcs:
+            result.append(f"PVC {name} was deleted, and starts empty if it is created again. It has {offer}")
+        elif not rebinding.has_other_volumes_data(pvcs[name]):
+            result.append(f"PVC {name} was recreated without its data. It has {offer}")
+    advice = ["To give up such data, see: kubeforge volumes forget --help"] if result else []
+    return [*report.bounded(result, "; see: kubeforge volumes copies"), *advice]
 
 
 async def _readiness_of_holders(api: rest.Client) -> dict[str, bool]:

@@ -1,4 +1,4 @@
-"""Points a PVC at another node without deleting it, and stops the pods that are in the way.
+"""Points a PVC at another node without deleting it.
 
 A PersistentVolume's node affinity cannot be changed, so it is deleted and created again under its name. The
 PVC is `Lost` in between, and the controller manager binds it again.
@@ -7,7 +7,7 @@ PVC is `Lost` in between, and the controller manager binds it again.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_storage, pvc_matching
@@ -22,10 +22,11 @@ from control_plane.client import rest
 from control_plane.lib.volume_copies import records
 from kubeforge import api_session, waiting
 from kubeforge.operations.volumes import observation
-from kubeforge.stages.builtin_objects import eviction
 
 POPULATOR_KIND = "VolumeCopy"
 """In a new PVC's `dataSourceRef`, it keeps the driver from provisioning an empty volume meanwhile."""
+RESTORED_FROM = f"{node_storage.DRIVER}/restored-from"
+"""The PVC annotation that names another volume whose copy it got."""
 _WAIT_SECONDS = 120.0
 _MAX_ROUNDS = 5
 
@@ -66,9 +67,16 @@ def new_pvc(claim: records.Claim, copy: records.Copy) -> Object:
 
 def awaits_restore(pvc: Object) -> bool:
     """Return whether an earlier run has created a PVC, and has not given it a volume."""
+    return _is_created_for_copy(pvc) and not pvc["spec"].get("volumeName")
+
+
+def has_other_volumes_data(pvc: Object) -> bool:
+    return _is_created_for_copy(pvc) or RESTORED_FROM in meta.annotations_of(pvc)
+
+
+def _is_created_for_copy(pvc: Object) -> bool:
     source = pvc["spec"].get("dataSourceRef") or {}
-    is_ours = (source.get("apiGroup"), source.get("kind")) == (node_storage.DRIVER, POPULATOR_KIND)
-    return is_ours and not pvc["spec"].get("volumeName")
+    return (source.get("apiGroup"), source.get("kind")) == (node_storage.DRIVER, POPULATOR_KIND)
 
 
 def new_pv(pvc: Object, reclaim_policy: str) -> Object:
@@ -132,8 +140,12 @@ async def refresh(api: rest.Client, pv: Object) -> Object:
 
 async def select_node(api: rest.Client, pv: Object, node: str) -> None:
     """Hand the PVC to a node's driver, which then expands it, and keeps even an empty directory for it."""
+    await annotate_pvc(api, pv, {pvc_matching.SELECTED_NODE: node})
+
+
+async def annotate_pvc(api: rest.Client, pv: Object, annotations: dict[str, str]) -> None:
     if pvc := await pvc_of(api, pv):
-        patch = {"metadata": {"uid": meta.uid_of(pvc), "annotations": {pvc_matching.SELECTED_NODE: node}}}
+        patch = {"metadata": {"uid": meta.uid_of(pvc), "annotations": annotations}}
         with _unless_gone():
             await api.patch(PERSISTENT_VOLUME_CLAIMS, meta.name_of(pvc), patch, meta.namespace_of(pvc))
 
@@ -164,37 +176,11 @@ async def replace_pv(api: rest.Client, pv: Object, node: str) -> None:
                 await wait.sleep(f"the old {name} is not gone yet")
 
 
-async def _users(api: rest.Client, pvs: Sequence[Object]) -> list[Object]:
+async def users(api: rest.Client, pvs: Sequence[Object]) -> list[Object]:
     claims = {str(meta.key_of(pvc)) for pv in pvs if (pvc := await pvc_of(api, pv))}
     namespaces = sorted({claim.partition("/")[0] for claim in claims})
     pods = [pod for namespace in namespaces for pod in await observation.list_pods(api, namespace)]
     return [pod for pod in pods if claims.intersection(observation.claims_of(pod))]
-
-
-async def stop_pods(
-    api: rest.Client, pvs: Sequence[Object], report: Callable[[str], None], *, force: bool
-) -> None:
-    """Evict the pods that use the volumes, and wait until they are gone. `force` ignores their PDBs.
-
-    Their replacements are left alone: the volumes are held, so those cannot start.
-
-    Raises: waiting.TimedOut.
-    """
-    pods = [pod for pod in await _users(api, pvs) if pod["spec"].get("nodeName")]
-    uids = set(map(meta.uid_of, pods))
-    grace_seconds = max((pod["spec"].get("terminationGracePeriodSeconds") or 0 for pod in pods), default=0)
-    wait = api_session.wait_for(
-        api, _WAIT_SECONDS + grace_seconds, report=report, hint="to ignore PodDisruptionBudgets, add --force"
-    )
-    while pods:
-        reason = f"waiting for {meta.key_of(pods[0])} to stop"
-        for pod in (pod for pod in pods if not meta.is_deleting(pod)):
-            if force:
-                await _delete_pod(api, pod)
-            elif refusal := await eviction.request_eviction(api, pod):
-                reason = f"{meta.key_of(pod)} cannot be evicted: {refusal}"
-        await wait.sleep(reason, state=len(pods))
-        pods = [pod for pod in await _users(api, pvs) if meta.uid_of(pod) in uids]
 
 
 async def delete_stranded_pods(
@@ -202,13 +188,14 @@ async def delete_stranded_pods(
 ) -> list[str]:
     """Delete the pods that are bound to another node than their volumes. Return warnings.
 
+    None of them is running: they were created while the volumes were held, or their node is lost.
     The scheduler may bind one more before it has seen the new volume, so the pods are looked at twice.
 
     Raises: waiting.TimedOut.
     """
     wait, rounds, is_settled = api_session.wait_for(api, _WAIT_SECONDS), 0, False
     while True:
-        pods = [pod for pod in await _users(api, pvs) if pod["spec"].get("nodeName") not in (None, "", node)]
+        pods = [pod for pod in await users(api, pvs) if pod["spec"].get("nodeName") not in (None, "", node)]
         if not pods and is_settled:
             return []
         is_settled = not pods

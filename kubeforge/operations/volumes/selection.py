@@ -12,8 +12,9 @@ from control_plane.client import rest
 from control_plane.lib.volume_copies import messages, records
 from kubeforge import api_session, errors
 from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import copies, observation, planning, rebinding
+from kubeforge.operations.volumes import copies, listing, observation, planning, rebinding
 from kubeforge.operations.volumes.planning import Selection
+from kubeforge.stages.builtin_objects import workloads
 
 _PVC_NAME = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?/[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 
@@ -46,8 +47,8 @@ def _measured_moves(
     groups: Sequence[Sequence[str]],
     placement: planning.Placement,
 ) -> Selection:
-    used_bytes = observation.measure(agents, observed, [volume for group in groups for volume in group])
-    return planning.plan_moves(observed, groups, used_bytes, placement)
+    observed = observation.measure(agents, observed, [volume for group in groups for volume in group])
+    return planning.plan_moves(observed, groups, placement)
 
 
 def evacuation(
@@ -79,24 +80,52 @@ def restores(
     at: str = "",
     to: str = "",
     placement: planning.Placement | None = None,
+    *,
+    allows_data_loss: bool = False,
 ) -> Selection:
     """Restore existing volumes, and those of a lost node that share a pod with them.
 
+    If it `allows_data_loss`, present files whose size was measured may be deleted to make room.
+
     Raises: errors.KubeforgeError.
     """
-    chosen, problems = dict[str, records.Copy](), list[str]()
+    chosen, problems = dict[str, planning.Item](), list[str]()
     lost = [volume for volume in volumes if observed.is_lost(records.node_of(observed.pvs[volume]))]
     for volume in dict.fromkeys([*volumes, *(volume for group in observed.groups(lost) for volume in group)]):
         claim, own = records.claim_of(observed.pvs[volume]), catalog.of(volume)
+        earlier = [copy for copy in catalog.named(str(claim)) if copy.volume != volume]
         # Only on request does a PVC get the data of an earlier one that had its name.
-        earlier = [copy for copy in catalog.named(str(claim)) if at and copy.volume != volume]
-        candidates = sorted([*own, *earlier], key=lambda copy: copy.time)
-        if copy := copies.choose(catalog, candidates, at):
-            chosen[volume] = copy
+        candidates = sorted([*own, *(earlier if at else ())], key=lambda copy: copy.time)
+        offers = [offer_earlier_copy(earlier)] if earlier and not at else []
+        if copy := copies.choose(catalog, candidates, at, accepts_live=observed.accepts_live_copies(volume)):
+            alternatives = [*_newer_copy(copy, candidates, at), *offers]
+            chosen[volume] = planning.Item.restoring(observed.pvs[volume], copy, at, alternatives)
+        elif offers:
+            problems.append(f"PVC {claim} was recreated, and has only {offers[0]}")
         else:
             problems.append(f"PVC {claim} has no copy{f' from before {at}' if at else ''}")
     placement = placement or planning.Placement(observed, to)
-    return Selection([], problems) + planning.plan_restores(observed, chosen, placement, at)
+    planned = planning.plan_restores(observed, chosen, placement, allows_data_loss=allows_data_loss)
+    return Selection([], problems) + planned
+
+
+def offer_earlier_copy(earlier: Sequence[records.Copy]) -> str:
+    """Describe the copies of the PVCs that had one name before, and how to restore the best of them."""
+    copy = copies.choose(copies.Catalog([]), earlier, "")
+    assert copy is not None
+    count = "1 copy" if len(earlier) == 1 else f"{len(earlier)} copies"
+    return (
+        f"{count} of an earlier PVC of this name; for that of {listing.summarize(copy)}, run: "
+        f"kubeforge volumes restore {copy.claim} --at {copy.id[:8]}"
+    )
+
+
+def _newer_copy(chosen: records.Copy, candidates: Sequence[records.Copy], at: str) -> Iterator[str]:
+    if (newest := copies.choose(copies.Catalog([]), candidates, at, accepts_live=True)) and newest != chosen:
+        yield (
+            f"the newer copy of {listing.format_time(newest.time)}, whose files were changing; to use it, "
+            f"add --at {newest.id[:8]}"
+        )
 
 
 def is_restored_by(finished: planning.Transfer, name: str, into: str, at: str, to: str) -> bool:
@@ -119,14 +148,21 @@ def _new_pvc_key(copy: records.Copy, into: str) -> str:
 
 
 def missing_volumes(observed: observation.Observed, node: str) -> list[str]:
-    """Return all volumes of a lost node, or those whose directory it no longer has.
+    """Return the volumes whose directory a node is not known to have."""
+    return [volume for volume in observed.local_volumes(node) if not observed.has_files(node, volume)]
 
-    Raises: errors.MachineError.
-    """
-    volumes = observed.local_volumes(node)
-    if not volumes or observed.is_lost(node):
-        return volumes
-    return [volume for volume in volumes if volume not in observed.disks[node].volumes]
+
+def stranded_volumes(observed: observation.Observed, node: str) -> list[str]:
+    """Return the problem of a node that is not ready, but still has the files of volumes."""
+    volumes = [volume for volume in observed.local_volumes(node) if observed.has_files(node, volume)]
+    if not volumes or observed.is_ready(node):
+        return []
+    names = workloads.list_names(records.claim_of(observed.pvs[volume]) for volume in volumes)
+    return [
+        f"{node} is not ready, but it can be reached, and still has the files of {names}, which may be "
+        f"newer than their copies. Repair it, or move them with: kubeforge volumes move --node {node}. To "
+        "use the copies instead, power it off, and run this command again"
+    ]
 
 
 def new_volume(
@@ -138,7 +174,8 @@ def new_volume(
     """
     bound = (observed.pvcs.get(name) or {"spec": {}})["spec"].get("volumeName")
     candidates = [copy for copy in catalog.copies if copy.volume in (bound, name) or str(copy.claim) == name]
-    if (copy := copies.choose(catalog, candidates, at)) is None:
+    accepts_live = bound in observed.pvs and observed.accepts_live_copies(bound)
+    if (copy := copies.choose(catalog, candidates, at, accepts_live=accepts_live)) is None:
         return Selection([], [f"{name} has no copy{f' from before {at}' if at else ''}"])
     key = _new_pvc_key(copy, into)
     namespace, _, pvc_name = key.partition("/")
@@ -149,7 +186,9 @@ def new_volume(
     if key in observed.pvcs and not rebinding.awaits_restore(observed.pvcs[key]):
         raise errors.ConfigError([f"PVC {key} already exists"], hint="name a new PVC with --into")
     pvc = rebinding.new_pvc(msgspec.structs.replace(copy.claim, namespace=namespace, name=pvc_name), copy)
-    item = planning.Item(pv=rebinding.new_pv(pvc, "Delete"), bytes=copy.bytes, copy=copy, at=at)
+    item = planning.Item.restoring(
+        rebinding.new_pv(pvc, "Delete"), copy, at, _newer_copy(copy, candidates, at)
+    )
     # Pods that already wait for the PVC decide where it may be, as if it were bound.
     pvc["spec"]["volumeName"] = item.volume
     pvc["metadata"]["annotations"] = {"pv.kubernetes.io/bind-completed": "yes"}
@@ -186,29 +225,37 @@ def create_pvc(agents: agent_calls.Agents, transfer: planning.Transfer) -> plann
 
 def after_cluster_restore(
     observed: observation.Observed, catalog: copies.Catalog, members: Collection[str]
-) -> Selection:
+) -> tuple[Selection, list[str]]:
     """Restore what a restored cluster lacks. Nothing is replaced, and no machine is taken for lost.
+
+    Also return advice on the volumes that may have newer files, which only the administrator can choose.
 
     Raises: errors.KubeforgeError.
     """
-    volumes, problems = list[str](), list[str]()
+    volumes, advice, unknown = list[str](), list[str](), set[str]()
     for volume in observed.local_volumes():
         node, own = records.node_of(observed.pvs[volume]), catalog.of(volume)
         if holders := observed.other_holders(volume):
             pv = observed.pvs[volume]
-            problems += (
+            advice += (
                 f"PVC {records.claim_of(pv)} is on {node} in the backup, but {holder} has files of it. "
                 f"If it was moved there since, run: {planning.switch_command(pv, holder)}"
                 for holder in holders
             )
         elif own and own[-1].node != node and observed.has_files(own[-1].node, volume):
-            problems.append(
+            advice.append(
                 f"PVC {own[-1].claim} is on {node} in the backup, but {own[-1].node} has made its last copy "
                 f"and may have newer files. To use that copy, run: kubeforge volumes restore {own[-1].claim}"
             )
-        elif own and not observed.has_files(node, volume) and (node in observed.disks or node not in members):
+        elif own and node in members and node not in observed.disks:
+            unknown.add(node)
+        elif own and not observed.has_files(node, volume):
             volumes.append(volume)
-    return Selection([], problems) + restores(observed, catalog, volumes)
+    problems = [
+        f"{node} may lack volumes, but {observed.failures.get(node, 'it cannot be reached')}"
+        for node in sorted(unknown)
+    ]
+    return Selection([], problems) + restores(observed, catalog, volumes), advice
 
 
 def to_forget(catalog: copies.Catalog, name: str, existing: Mapping[str, str]) -> set[str]:

@@ -1,9 +1,6 @@
 """Carries out a move or a restore, so that an interruption at any point loses nothing.
 
-copying     The files are staged on the target. The source is held, its pods stop, and a move is compared.
-            Only the source has the volume, so a run that finds this step undoes it.
-switching   The staged files become the volume, and the PersistentVolume is replaced. The source stays
-            held, so a run that finds this step finishes it, however late.
+`transfer_record` describes the steps.
 """
 
 from __future__ import annotations
@@ -12,8 +9,7 @@ import contextlib
 import datetime
 import functools
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, TypeVar
 
 import msgspec
@@ -24,36 +20,30 @@ from control_plane.client import rest
 from control_plane.lib.volume_copies import keys, messages, records
 from kubeforge import api_session, errors, fan_out, progress, waiting
 from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import copies, rebinding, selection
+from kubeforge.operations.volumes import disruption, opted_out, rebinding, selection, transfer_record
 from kubeforge.operations.volumes.planning import Item, Transfer
+from kubeforge.operations.volumes.transfer_record import Record
+from kubeforge.stages.builtin_objects import recovery
 from kubeforge.state import journal, volume_keys
 from kubeforge.state import local as states
 
-RESUME = "kubeforge volumes resume"
+RESUME = transfer_record.RESUME
 _UNCHANGED = "no volume was changed; correct that, and run the command again"
 _UNMOUNT_SECONDS = 120.0
 _ResultT = TypeVar("_ResultT")
-
-
-class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """`suffix` names the directories that are replaced.
-
-    The `unwanted` volumes have opted out of backups, and have no copies but those of this move.
-    """
-
-    transfer: Transfer
-    step: Literal["copying", "switching"]
-    suffix: str
-    unwanted: tuple[str, ...] = ()
+_Mode = Literal["beside", "check", "replace"]
 
 
 class Runner:
     """Runs transfers while the caller holds the cluster's lock. Methods raise errors.KubeforgeError."""
 
     def __init__(
-        self, agents: agent_calls.Agents, reporter: progress.Reporter, *, force: bool = False
+        self,
+        agents: agent_calls.Agents,
+        reporter: progress.Reporter,
+        downtime: recovery.Downtime | None = None,
     ) -> None:
-        self._agents, self._state, self._reporter, self._force = agents, agents.state, reporter, force
+        self._agents, self._state, self._reporter, self._downtime = agents, agents.state, reporter, downtime
 
     def run_all(self, transfers: Sequence[Transfer], now: Callable[[], datetime.datetime]) -> None:
         """Run the transfers in turn. One that fails and is undone does not keep the others from running."""
@@ -64,23 +54,35 @@ class Runner:
             except errors.KubeforgeError as error:
                 if len(transfers) == 1:
                     raise
-                if not self._record_path.exists():
+                if isinstance(error, disruption.NotRecovered):
+                    failures += (
+                        error.message,
+                        *(f"{later.titles} was not started" for later in transfers[number:]),
+                    )
+                    hint = error.hint
+                    break
+                if not transfer_record.read(self._state):
                     advice = "" if error.hint in ("", _UNCHANGED) else f" ({error.hint})"
                     failures.append(f"{transfer.titles} is unchanged: {error.message}{advice}")
                     continue
                 failures.append(f"the work on {transfer.titles} is unfinished: {error.message}")
                 failures += (f"{later.titles} was not started" for later in transfers[number:])
-                hint = f"no data was lost; run {RESUME}, and then this command for the remaining volumes"
+                hint = f"run {RESUME}, and then this command for the remaining volumes"
                 break
         if failures:
             raise errors.ConvergeError("\n".join(failures), hint=hint)
 
     def run(self, transfer: Transfer, now: datetime.datetime) -> None:
-        unwanted, suffix = self._find_unwanted(transfer), f"{now:%Y%m%d-%H%M%S}-{now.microsecond // 1000:03}"
+        unwanted = opted_out.find_unwanted(self._agents, transfer, self._reporter.note)
+        suffix = f"{now:%Y%m%d-%H%M%S}-{now.microsecond // 1000:03}"
         record = Record(transfer=transfer, step="copying", suffix=suffix, unwanted=unwanted)
         try:
             self._write(record)
-            items = self._move_files(transfer) if transfer.is_move else self._restore_files(transfer)
+            items = self._stage_early(transfer)
+            if transfer.source and not transfer.is_source_lost:
+                record = msgspec.structs.replace(record, evicted=self._stop_writers(transfer))
+            if transfer.is_move and not transfer.uses_present_files:
+                items = [self._copy_the_rest(transfer, item) for item in items]
             self._require_still_lost(transfer)
             items = [self._with_current_pv(item) for item in items]
         except (errors.KubeforgeError, KeyboardInterrupt) as error:
@@ -88,15 +90,17 @@ class Runner:
             if isinstance(error, errors.KubeforgeError):
                 error.hint = error.hint or _UNCHANGED
             raise
-        record = _switching(record, items)
-        with _resumable():
+        record = transfer_record.switching(record, items)
+        if transfer.deletes_present_files:
+            record = self._replace_files(record)
+        with transfer_record.resumable(self._state):
             self._write(record)
             self._activate(record)
             self._rebind(record)
 
     def settle(self) -> Transfer | None:
         """Undo or finish what an interrupted run has left. Return the transfer if it was finished."""
-        if (record := journal.read_record(self._record_path, Record)) is None:
+        if (record := transfer_record.read(self._state)) is None:
             self._write(None)
             return None
         transfer = record.transfer
@@ -104,7 +108,15 @@ class Runner:
             self._undo(record)
             self._reporter.note(f"The interrupted work on {transfer.titles} was undone.")
             return None
-        with _resumable():
+        if record.step == "replacing":
+            try:
+                self._write(record := self._replace_files(record))
+            except (agent_calls.Unreachable, agent_calls.Failed) as error:
+                self._give_up_target(record, error)
+        with transfer_record.resumable(self._state):
+            if record.step == "recovering":
+                self._finish(record)
+                return transfer
             record = self._refresh(record)
             if self._is_source_back(transfer):
                 if all(map(self._is_untouched, transfer.items)):
@@ -126,9 +138,9 @@ class Runner:
     def release_leftovers(self) -> list[str]:
         """Undo what is left on nodes that were down when their transfer ended. Call `settle` first.
 
-        Return the nodes that cannot be reached.
+        Return the nodes that cannot be inspected.
         """
-        disks = self._agents.inspect(self._agents.nodes)
+        disks = self._agents.inspect(self._agents.nodes, skips_failures=True)
         for node, disk in disks.items():
             for volume in disk.unfinished:
                 self._agents.ask_node(node, messages.Abort(volume=volume))
@@ -137,22 +149,8 @@ class Runner:
 
     # ---- the record
 
-    @property
-    def _record_path(self) -> Path:
-        return self._state.journal_dir / "volume-transfer.json"
-
     def _write(self, record: Record | None) -> None:
-        """The journal's entry is there whenever the record is."""
-        if record is None:
-            journal.write_record(self._record_path, None)
-            journal.finish(self._state, journal.VOLUMES)
-            journal.share(self._state)  # An interrupted run may have deleted both without sharing that.
-            return
-        subject = f"the {'move' if record.transfer.is_move else 'restore'} of {record.transfer.titles}"
-        entry = journal.Entry(kind=journal.VOLUMES, subject=subject, command=RESUME, progress=record.step)
-        journal.write(self._state, entry, shares=False)
-        journal.write_record(self._record_path, record)
-        journal.share(self._state)
+        transfer_record.write(self._state, record)
 
     def _call_api(self, work: Callable[[rest.Client], Awaitable[_ResultT]]) -> _ResultT:
         return api_session.run(self._state, work, repeatable=True)
@@ -172,16 +170,19 @@ class Runner:
             msgspec.structs.replace(item, pv=self._call_api(functools.partial(rebinding.refresh, pv=item.pv)))
             for item in record.transfer.items
         ]
-        if (refreshed := _switching(record, items)) != record:
+        if (refreshed := transfer_record.switching(record, items)) != record:
             self._write(refreshed)
         return refreshed
+
+    def _node(self, name: str) -> meta.Object | None:
+        return self._call_api(lambda api: rebinding.get_or_none(api, NODES, name))
 
     def _is_source_back(self, transfer: Transfer) -> bool:
         """A lost source is not held, so its pods write again as soon as it returns."""
         if not transfer.is_source_lost:
             return False
         is_reachable = bool(self._agents.inspect([transfer.source], skips_failures=True))
-        node = self._call_api(lambda api: rebinding.get_or_none(api, NODES, transfer.source))
+        node = self._node(transfer.source)
         return node is not None and (is_reachable or meta.is_condition_true(node, "Ready"))
 
     def _require_still_lost(self, transfer: Transfer) -> None:
@@ -191,49 +192,36 @@ class Runner:
                 hint="no volume was changed; see: kubeforge volumes list",
             )
 
-    # ---- the copies of volumes that have opted out
-
-    def _find_unwanted(self, transfer: Transfer) -> tuple[str, ...]:
-        """Earlier copies have to stay, and share their repository with those of the move."""
-        if not (items := [item for item in transfer.items if item.is_opted_out]):
-            return ()
-        catalog = copies.read_catalog(self._agents)
-        unwanted = tuple(item.volume for item in items if not (catalog.of(item.volume) or catalog.warnings))
-        for item in (item for item in items if item.volume not in unwanted):
-            self._reporter.note(
-                f"warning: the move adds copies to any earlier ones of {item.title}, whose backups are off. "
-                f"To delete them all, run: kubeforge volumes forget {item.volume}"
-            )
-        return unwanted
-
     def _delete_unwanted(self, record: Record) -> None:
-        """Call this only if a node has the files. A failure must not keep the transfer unfinished."""
-        for item in (item for item in record.transfer.items if item.volume in record.unwanted):
-            try:
-                pvc = self._call_api(functools.partial(rebinding.pvc_of, pv=item.pv))
-                if pvc is None or records.policy_of(pvc).mode == "off":
-                    copies.delete(self._agents, [item.volume])
-            except errors.KubeforgeError as error:
-                self._reporter.note(
-                    f"warning: the move's copies of {item.title} were not deleted: {error.message}. "
-                    f"Delete them with: kubeforge volumes forget {item.volume}"
-                )
+        items = [item for item in record.transfer.items if item.volume in record.unwanted]
+        opted_out.delete_unwanted(self._agents, items, self._reporter.note)
 
     # ---- copying
 
-    def _restore_files(self, transfer: Transfer) -> list[Item]:
-        items = [self._stage(transfer, item, item.copy) for item in transfer.items if item.copy]
-        if transfer.source and not transfer.is_source_lost:
-            self._stop_writers(transfer)
-        return items
-
-    def _move_files(self, transfer: Transfer) -> list[Item]:
+    def _stage_early(self, transfer: Transfer) -> list[Item]:
+        """Do what is possible while the pods still run."""
         if transfer.uses_present_files:
             return list(transfer.items)
-        for item in transfer.items:
-            self._stage(transfer, item, self._copy(transfer, item), preliminary=True)
-        self._stop_writers(transfer)
-        return [self._copy_the_rest(transfer, item) for item in transfer.items]
+        mode: _Mode = "check" if transfer.deletes_present_files else "beside"
+        return [
+            self._stage(transfer, item, item.copy or self._copy(transfer, item), mode, is_early=True)
+            for item in transfer.items
+        ]
+
+    def _replace_files(self, record: Record) -> Record:
+        """Return the record of the next step."""
+        transfer = record.transfer
+        try:
+            self._write(msgspec.structs.replace(record, step="replacing"))
+            items = [
+                self._stage(transfer, item, item.copy, "replace") for item in transfer.items if item.copy
+            ]
+        except errors.KubeforgeError as error:
+            error.hint = (
+                f"the present files may be deleted already; correct that, and continue with: {RESUME}"
+            )
+            raise
+        return transfer_record.switching(record, items)
 
     def _copy_the_rest(self, transfer: Transfer, item: Item) -> Item:
         """restic skips files whose times are unchanged. If that has missed a write, it reads them all."""
@@ -262,21 +250,31 @@ class Runner:
         return taken[0]
 
     def _stage(
-        self, transfer: Transfer, item: Item, copy: records.Copy, *, preliminary: bool = False
+        self,
+        transfer: Transfer,
+        item: Item,
+        copy: records.Copy,
+        mode: _Mode = "beside",
+        *,
+        is_early: bool = False,
     ) -> Item:
-        self._reporter.step(transfer.target, f"fetching copy {copy.id[:8]} of {item.title}")
+        verb = "checking" if mode == "check" else "fetching"
+        self._reporter.step(transfer.target, f"{verb} copy {copy.id[:8]} of {item.title}")
         expires = int(time.time()) + keys.GRANT_SECONDS
         request = messages.Stage(
             volume=item.volume,
             copy=copy,
             grant=keys.grant(volume_keys.read(self._state)[0], transfer.target, copy.volume, expires),
             size=quantity.value(records.claim_of(item.pv).size),
-            preliminary=preliminary,
+            preliminary=is_early and transfer.is_move,
+            urgent=transfer.is_move and not is_early,
+            mode=mode,
         )
         return msgspec.structs.replace(item, inode=self._agents.ask_node(transfer.target, request).inode)
 
-    def _stop_writers(self, transfer: Transfer) -> None:
-        source, pvs = transfer.source, [item.pv for item in transfer.items]
+    def _stop_writers(self, transfer: Transfer) -> tuple[str, ...]:
+        """Return the UIDs of the workloads that have to recover."""
+        source = transfer.source
         report = functools.partial(self._reporter.step, source)
 
         def is_mounted() -> bool:
@@ -286,12 +284,14 @@ class Runner:
 
         for volume in transfer.volumes:
             self._agents.ask_node(source, messages.Hold(volume=volume))
-        if not is_mounted():
-            return
-        self._call_api(lambda api: rebinding.stop_pods(api, pvs, report, force=self._force))
+        was_mounted = is_mounted()
+        evicted = self._call_api(
+            lambda api: disruption.stop_pods(api, transfer, self._downtime, report, is_mounted=was_mounted)
+        )
         wait = waiting.ProgressTimeout(_UNMOUNT_SECONDS, report=report, hint="see: kubeforge logs -u kubelet")
-        while is_mounted():
+        while was_mounted and is_mounted():
             wait.sleep_sync(f"{transfer.titles} is still mounted")
+        return evicted
 
     def _undo(self, record: Record) -> None:
         transfer = record.transfer
@@ -325,6 +325,9 @@ class Runner:
                     # One broken connection is no reason to give the target up.
                     reply = self._agents.ask_node(target, request)
                 self._note_kept(target, reply.kept)
+            if item.copy and item.copy.volume != item.volume and record.transfer.source:
+                origin = {rebinding.RESTORED_FROM: item.copy.volume}
+                self._call_api(functools.partial(rebinding.annotate_pvc, pv=item.pv, annotations=origin))
 
     def _rebind(self, record: Record, *, is_proven: bool = True) -> None:
         """The original is deleted only if it `is_proven` that the target has the files."""
@@ -333,8 +336,12 @@ class Runner:
         if source != target:
             for pv in pvs:
                 self._call_api(functools.partial(rebinding.replace_pv, pv=pv, node=target))
-            has_source = bool(source and not transfer.is_source_lost and self._agents.inspect([source]))
-            lost_nodes = [] if has_source else [source]
+            has_source = bool(source and not transfer.is_source_lost)
+            has_source = has_source and bool(self._agents.inspect([source], skips_failures=True))
+            # Without a kubelet, nothing would ever confirm that a pod is gone.
+            lost_nodes = (
+                [] if has_source and meta.is_condition_true(self._node(source) or {}, "Ready") else [source]
+            )
             for warning in self._call_api(
                 lambda api: rebinding.delete_stranded_pods(api, pvs, target, lost_nodes)
             ):
@@ -343,16 +350,35 @@ class Runner:
                 is_compared = transfer.is_move and is_proven and not transfer.uses_present_files
                 request = messages.Retire(volume=volume, suffix=record.suffix, delete=is_compared)
                 self._note_kept(source, self._agents.ask_node(source, request).kept)
-        if is_proven:
-            self._delete_unwanted(record)
+        if not is_proven:
+            return self._write(None)
+        self._delete_unwanted(record)
+        if record.evicted:
+            self._write(msgspec.structs.replace(record, step="recovering"))
+        return self._finish(record)
+
+    def _finish(self, record: Record) -> None:
+        transfer, report = record.transfer, functools.partial(self._reporter.step, record.transfer.target)
+        try:
+            if record.evicted:
+                self._call_api(lambda api: disruption.await_recovery(api, transfer, record.evicted, report))
+        except disruption.NotRecovered as error:
+            if not self._downtime:
+                self._write(None)
+                raise
+            self._reporter.note(f"warning: {error.message}")
         self._write(None)
-        if is_proven:
-            result = "Moved {} to {}." if transfer.is_move else "Restored {} on {}."
-            self._reporter.note(result.format(transfer.titles, target))
+        result = "Moved {} to {}." if transfer.is_move else "Restored {} on {}."
+        self._reporter.note(result.format(transfer.titles, transfer.target))
 
     def _give_up_target(self, record: Record, error: errors.KubeforgeError) -> None:
         """The target fails during the switch. The source goes on, unless a PersistentVolume was touched."""
         transfer = record.transfer
+        if transfer.deletes_present_files:
+            self._undo(record)  # Otherwise no other copy or node could ever be chosen.
+            raise errors.ConvergeError(
+                error.message, hint=f"{transfer.titles} may have no files now; restore it again"
+            ) from error
         self._reporter.note(f"warning: the switch of {transfer.titles} cannot be finished: {error.message}")
         if transfer.source == transfer.target or all(map(self._is_untouched, transfer.items)):
             self._return_to_source(record)
@@ -384,17 +410,3 @@ def require_finished_unless_api_is_down(state: states.ClusterState) -> None:
         with contextlib.suppress(api_session.ApiError):
             api_session.run(state, lambda api: api.list(NODES), patience=api_session.Patience.BRIEF)
             journal.require_allowed(state, journal.WORKING_API)
-
-
-def _switching(record: Record, items: Sequence[Item]) -> Record:
-    transfer = msgspec.structs.replace(record.transfer, items=tuple(items))
-    return msgspec.structs.replace(record, transfer=transfer, step="switching")
-
-
-@contextlib.contextmanager
-def _resumable() -> Iterator[None]:
-    try:
-        yield
-    except errors.KubeforgeError as error:
-        error.hint = f"no data was lost; continue with: {RESUME}"
-        raise

@@ -1,4 +1,4 @@
-"""The installer's only way to stop pods, for drains, taints, labels and migrations.
+"""The installer's only way to stop pods, for drains, taints, labels, migrations, and moves of volumes.
 
 Pods are evicted, so PodDisruptionBudgets and grace periods apply. Even without a PDB, a workload loses one
 ready pod at a time, never the last of several, and none that its controller would not recreate. Each loss is
@@ -47,13 +47,15 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     With `nodes`, the pods vacate those, and the caller keeps new pods away. Pods on an unreachable node are
     then not waited for, and a replacement that returns anyway stays if its workload can do without it.
-    With `spares_stranded`, a workload with a stranded pod keeps its other pods.
+    With `spares_stranded`, a workload with a stranded pod keeps its other pods. The loop's end waits only
+    for the recovery of the workloads whose UIDs are `awaited`, if those are given.
     """
 
     selects: workloads.Selector
     nodes: Collection[str] = ()
     stranded: Stranded = Stranded.WAIT
     spares_stranded: bool = False
+    awaited: Collection[str] | None = None
     downtime: recovery.Downtime | None = None
     stall_seconds: float = STALL_SECONDS
     doing: str = "replacing pods"
@@ -239,6 +241,8 @@ class _Loop:
 
     def _awaits(self, replicas: Replicas, loss: Loss) -> bool:
         """Return whether the loop's end waits for a workload. An unknown controller may replace no pods."""
+        if (awaited := self._request.awaited) is not None:
+            return replicas.workload.uid in awaited and (replicas.desired is not None or bool(replicas.pods))
         if nodes := self._request.nodes:
             return loss.node in nodes and replicas.desired is not None and not self._request.downtime
         return not loss.node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 import msgspec
 
@@ -33,16 +33,22 @@ class Downtime:
 
     `doomed` has the UIDs of the workloads that are known not to recover. Unless the consent `is_forceful`,
     PDBs and terminating pods are still waited for, and so is a workload with only one ready pod at first.
+    The `skipped` waits are given up from the start.
     """
 
     def __init__(
-        self, warn: Callable[[str], None], doomed: Iterable[str] = (), *, is_forceful: bool = True
+        self,
+        warn: Callable[[str], None],
+        doomed: Iterable[str] = (),
+        *,
+        is_forceful: bool = True,
+        skipped: Collection[Wait] = (),
     ) -> None:
         self._given_up = {(uid, Wait.RECOVERY) for uid in doomed}
-        self._warn, self.is_forceful = warn, is_forceful
+        self._warn, self.is_forceful, self._skipped = warn, is_forceful, skipped
 
     def has_given_up(self, workload: Workload, wait: Wait) -> bool:
-        return (workload.uid, wait) in self._given_up
+        return wait in self._skipped or (workload.uid, wait) in self._given_up
 
     def give_up(self, workload: Workload, wait: Wait) -> bool:
         """Stop waiting, if the consent covers that. Return whether this changes anything."""

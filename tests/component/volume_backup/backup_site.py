@@ -31,6 +31,8 @@ from tests.component.node_storage import storage_node
 from tests.support import waiting
 
 NODES = ("n1", "n2")
+Volumes = Callable[..., str]
+"""The fixture that runs `kubeforge volumes`, and returns its output."""
 #: Stands in for systemd, which passes the listening socket as descriptor 3.
 _ACTIVATE = "import os, sys; os.dup2(int(sys.argv[1]), 3); os.execv(sys.executable, sys.argv[2:])"
 
@@ -153,6 +155,11 @@ class Site:
                     env=os.environ | {"LISTEN_FDS": "1"},
                 )
         socket.create_connection(self.listener.getsockname()).close()  # This restarts its idle time.
+
+    @property
+    def store_pid(self) -> int:
+        assert self._store
+        return self._store.pid
 
     def store_command(self) -> list[str]:
         return [

@@ -2,40 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from control_plane.api import resources
 from control_plane.lib.volume_copies import records
-from kubeforge.cli import common, main, volume_actions
+from kubeforge.cli import common, volume_actions
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.volumes import agents, copies, preview
 from kubeforge.state import encryption
 from tests.component.node_storage import storage_node
-from tests.component.volume_backup.backup_site import Killed, Site
+from tests.component.volume_backup.backup_site import Killed, Site, Volumes
 from tests.support import waiting
-
-Volumes = Callable[..., str]
-
-
-@pytest.fixture
-def volumes(site: Site, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Volumes:
-    monkeypatch.setattr(agents.Agents, "run_script", site.agents().run_script)
-    monkeypatch.setattr(common, "working", lambda *_: contextlib.nullcontext())
-
-    def run(arguments: str, expect: int = 0, answer: str = "", command: str = "volumes") -> str:
-        monkeypatch.setattr("sys.stdin", io.StringIO(answer))
-        code = main.run([command, *arguments.split(), "-i", str(site.inventory.path)])
-        printed = capfd.readouterr()
-        assert code == expect and "Traceback" not in printed.err, printed
-        return printed.out if "-o json" in arguments else printed.out + printed.err
-
-    return run
 
 
 @pytest.mark.tier3

@@ -297,10 +297,10 @@ def test_objects_from_before_a_move_get_the_moved_files_and_no_old_copy(site: Si
     site.api(lambda api: rebinding.replace_pv(api, saved, "n1"))
     site.api(lambda api: rebinding.select_node(api, saved, "n1"))
     observed, catalog = observation.observe(site.agents()), copies.read_catalog(site.agents())
-    missing = selection.after_cluster_restore(observed, catalog, NODES)
+    missing, advice = selection.after_cluster_restore(observed, catalog, NODES)
     command = f"kubeforge volumes move default/{site.claim_name(volume)} --to n2"
     assert not any(volume in each.volumes for each in missing.transfers)
-    assert any(problem.endswith(command) for problem in missing.problems)
+    assert any(problem.endswith(command) for problem in advice)
     lines = planning.describe(site.plan_restore(volume), observed, datetime.datetime.now(datetime.UTC))
     assert any(line.endswith(command) for line in lines)
     site.run(site.plan_move(volume, "n2"))

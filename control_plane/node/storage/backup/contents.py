@@ -16,12 +16,26 @@ _COMPARED_ATTRIBUTES: Final = ("user.", "system.posix_acl_", "security.capabilit
 
 
 def used_bytes(path: str) -> int:
-    """Raises: OSError."""
-    total = 0
+    """Returns the space on the disk, which holes and further hard links do not add to.
+
+    Raises: OSError.
+    """
+    total, linked_inodes = 0, set[int]()
     for entry in safe_remove.walk(path):
         with contextlib.suppress(FileNotFoundError):
-            total += os.lstat(entry.name, dir_fd=entry.parent).st_blocks * 512
+            status = os.lstat(entry.name, dir_fd=entry.parent)
+            if status.st_ino not in linked_inodes:
+                total += status.st_blocks * 512
+            if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
+                linked_inodes.add(status.st_ino)
     return total
+
+
+def used_bytes_if_known(path: str) -> int | None:
+    """A running pod can move a directory while it is measured."""
+    with contextlib.suppress(OSError):
+        return used_bytes(path)
+    return None
 
 
 def apparent_bytes(path: str) -> int:

@@ -9,8 +9,8 @@ from control_plane.lib.files import safe_remove
 from control_plane.lib.volume_copies import messages, records, requests
 from control_plane.lib.volume_copies.messages import VolumeError
 from control_plane.node.storage import pausing
+from control_plane.node.storage.backup import contents, in_use, reading
 from control_plane.node.storage.backup import disk as disks
-from control_plane.node.storage.backup import in_use, reading
 from control_plane.node.storage.backup import store as stores
 
 log = logging.getLogger(__name__)
@@ -146,5 +146,6 @@ def _copy(
         consistency=consistency,
         bytes=summary.total_bytes_processed,
         added_bytes=reader.added_bytes,
+        disk_bytes=contents.used_bytes_if_known(path),
     )
     return store.commit(volume, report), policy.problem

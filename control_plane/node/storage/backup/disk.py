@@ -12,11 +12,11 @@ import ctypes
 import fcntl
 import os
 import re
-import shutil
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from control_plane.component_base import disk_reserve
 from control_plane.lib.volume_copies import records
 from control_plane.lib.volume_copies.messages import VolumeError
 from control_plane.node.kubelet.volumes import mounts
@@ -28,7 +28,6 @@ REPLACED_PREFIX: Final = "replaced-"
 _PAUSED_PREFIX: Final = "paused-"
 _VOLUME: Final = re.compile(records.VOLUME_PATTERN)
 _REPLACED: Final = re.compile(rf"{records.VOLUME_PATTERN}-[\w-]{{1,64}}")
-_MAX_RESERVED_BYTES: Final = 20 << 30
 _CLONE_NEWNS: Final = 0x20000
 _MS_SLAVE: Final = 1 << 19
 _MS_NOSYMFOLLOW: Final = 256
@@ -64,6 +63,8 @@ class Disk:
         return os.path.join(self.path, _PAUSED_PREFIX + name)
 
     def names(self, prefix: str = "") -> list[str]:
+        if not os.path.isdir(self.path):
+            raise VolumeError(f"{self.path} does not exist; mount its disk, or create it with: kubeforge up")
         pattern = _REPLACED if prefix == REPLACED_PREFIX else _VOLUME
         names = (name for name in os.listdir(self.path) if name.startswith(prefix))
         return sorted(name for name in names if pattern.fullmatch(name, len(prefix)))
@@ -82,9 +83,8 @@ class Disk:
         )
 
     def free_bytes(self) -> int:
-        """Returns what can be written without making the kubelet evict pods, by its default threshold."""
-        usage = shutil.disk_usage(self.path)
-        return max(0, usage.free - min(usage.total // 10, _MAX_RESERVED_BYTES))
+        """Returns what can be written without making the kubelet evict pods."""
+        return disk_reserve.free_bytes(self.path)
 
     @contextlib.contextmanager
     def lock(self, name: str) -> Iterator[None]:

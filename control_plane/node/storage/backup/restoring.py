@@ -1,12 +1,14 @@
 """Restores a copy next to a volume, and switches to it. Every function can be repeated after a crash.
 
-Only ``retire`` deletes a volume's files. Functions raise VolumeError and OSError.
+Only ``retire`` and a ``stage`` that replaces them delete a volume's files.
+Functions raise VolumeError and OSError.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -20,28 +22,41 @@ from control_plane.node.storage.backup import store as stores
 
 _SPARSE_SINCE: Final = (0, 15)
 _INCREMENTAL_SINCE: Final = (0, 17)
+_ATTRIBUTE_FILTERS_SINCE: Final = (0, 18)
+_NODE_ATTRIBUTES: Final = ("security.selinux", "security.SMACK64*", "security.ima", "security.evm")
+"""The node's kernel sets these, and does not let restic remove those that the copy lacks."""
+_SMALLEST_HOLE_BYTES: Final = 1 << 20
+_DISCARDED: Final = "discarded"
 
 
 def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stage) -> int:
-    """Returns the inode of the restored directory, or 0 if a preliminary request was skipped."""
+    """Returns the inode of the restored directory, or 0 if nothing was restored."""
     program, staging = _find_copy(config, request), disk.staging(request.volume)
+    if request.mode == "check":
+        program.run("dump", request.copy.id, f"/{disks.DATA}", "--no-lock", prepare=_discard_output)
+        return 0
+    if request.mode == "replace":
+        _discard(disk, request.volume)
     is_incremental = program.version >= _INCREMENTAL_SINCE
     if not is_incremental:
         if request.preliminary:
             return 0
         safe_remove.remove_tree(staging)
     os.makedirs(staging, mode=0o700, exist_ok=True)
+    _remove_sparse_files(staging)
     directories.VolumeDirectories(disk.path).apply_quota(os.path.basename(staging), staging, request.size)
 
     def check_free_space(_: int) -> None:
         if not disk.free_bytes():
             raise VolumeError(f"the disk of {disk.path} is nearly full; free some space, or use another node")
 
+    excluded = _NODE_ATTRIBUTES if program.version >= _ATTRIBUTE_FILTERS_SINCE else ()
     # Without a lock, this needs no write access, and the lock of a dead machine cannot delay it.
     program.run(
         *("restore", request.copy.id, "--no-lock", f"--target={disks.DATA}"),
         *(["--sparse"] if program.version >= _SPARSE_SINCE else []),
         *(["--delete"] if is_incremental else []),
+        *(f"--exclude-xattr={name}" for name in excluded),
         prepare=disk.confinement(staging, read_only=False),
         tick=check_free_space,
     )
@@ -50,6 +65,32 @@ def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stag
         raise VolumeError(f"the copy {request.copy.id[:8]} does not contain a volume")
     disks.sync_file_system(staging)
     return os.lstat(staged).st_ino
+
+
+def _discard_output() -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+
+
+def _discard(disk: disks.Disk, volume: str) -> None:
+    """The directory is renamed first, so that no pod can ever start with some of its files."""
+    if not disk.is_held(volume):
+        raise VolumeError(f"{volume} is not held, so its pods may have written to it")
+    discarded = disk.replaced(volume, _DISCARDED)
+    safe_remove.remove_tree(discarded)
+    if os.path.lexists(path := disk.volume(volume)):
+        disks.require_unused(volume)
+        os.rename(path, discarded)
+        atomic_write.sync(disk.path)
+        safe_remove.remove_tree(discarded)
+    disks.sync_file_system(disk.path)  # Some file systems free the space only now.
+
+
+def _remove_sparse_files(staging: str) -> None:
+    """restic leaves holes only in the files that it creates, and fills in one that it updates."""
+    for entry in safe_remove.walk(staging):
+        status = os.lstat(entry.name, dir_fd=entry.parent)
+        if stat.S_ISREG(status.st_mode) and status.st_size - status.st_blocks * 512 >= _SMALLEST_HOLE_BYTES:
+            os.unlink(entry.name, dir_fd=entry.parent)
 
 
 def _find_copy(config: stores.Configuration, request: messages.Stage) -> restic.Restic:
@@ -63,7 +104,7 @@ def _find_copy(config: stores.Configuration, request: messages.Stage) -> restic.
             problems.append(str(error))
             continue
         if any(stored.id == copy.id for stored in repository.copies):
-            return store.restic(copy.volume, repository)
+            return store.restic(copy.volume, repository, urgent=request.urgent)
     raise VolumeError("; ".join(problems) or f"the copy {copy.id[:8]} no longer exists")
 
 

@@ -6,16 +6,22 @@ import base64
 import contextlib
 import http.client
 import os
+import time
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from control_plane.client import config as client_config
 from control_plane.lib.volume_copies import messages, records, restic
+from control_plane.node.storage import directories
 
 _CONNECT_SECONDS: Final = 15.0
 _CALL_SECONDS: Final = 300.0
 _PRUNE_SECONDS: Final = 12 * 3600.0
+_PROBE_SECONDS: Final = 5.0
+_OUTAGE_SECONDS: Final = 20.0
+"""How long volume-store may fail while pods are down for a volume. restic itself tries for much longer."""
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -60,14 +66,35 @@ class Store:
     def prune(self, volume: str) -> None:
         self._request("POST", f"/{volume}/prune", seconds=_PRUNE_SECONDS)
 
-    def restic(self, volume: str, repository: messages.Repository) -> restic.Restic:
+    def restic(self, volume: str, repository: messages.Repository, *, urgent: bool = False) -> restic.Restic:
+        """Its commands fail soon after the server does if they are ``urgent``, or if the volume is held."""
         connection = restic.Connection(
             url=f"https://{f'grant:{self._grant}@' if self._grant else ''}{self._server}/{volume}/",
             password=repository.password,
             ca=self._credentials.ca_pem(),
             identity=self._credentials.identity_pem(),
         )
-        return restic.Restic(self._config.restic, connection, os.path.join(self._config.cache, volume))
+        program = restic.Restic(self._config.restic, connection, os.path.join(self._config.cache, volume))
+        if urgent or os.path.exists(directories.hold_path(self._config.path, volume)):
+            program.watchdog = self._watchdog(volume)
+        return program
+
+    def _watchdog(self, volume: str) -> Callable[[], None]:
+        """Opening a repository needs the API and the target too."""
+        last_response = time.monotonic()
+
+        def probe() -> None:
+            nonlocal last_response
+            if time.monotonic() < last_response + _PROBE_SECONDS:
+                return
+            try:
+                self._request("POST", f"/{volume}/open", seconds=_OUTAGE_SECONDS)
+                last_response = time.monotonic()
+            except messages.VolumeError:
+                if time.monotonic() > last_response + _PROBE_SECONDS + _OUTAGE_SECONDS:
+                    raise
+
+        return probe
 
     def _request(self, method: str, path: str, body: Any = None, seconds: float = _CALL_SECONDS) -> bytes:
         credentials = base64.b64encode(f"grant:{self._grant}".encode()).decode()

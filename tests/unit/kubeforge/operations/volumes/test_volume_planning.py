@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from control_plane.api import meta, node_storage
-from control_plane.lib.volume_copies import messages
+from control_plane.lib.volume_copies import messages, records
 from kubeforge import errors
 from kubeforge.operations.volumes import copies, observation, planning, selection
 from tests.support import builders
@@ -98,12 +98,15 @@ def test_cluster_restore_replaces_nothing_and_takes_no_member_for_lost() -> None
     elsewhere = messages.Reply(volumes=(copy("moved").volume,))
     catalog = copies.Catalog([copy("kept"), copy("gone"), copy("moved", node="w2")])
     names, members = ["kept", "gone", "moved"], ["w1", "w2", "w3"]
-    result = selection.after_cluster_restore(observed(names, [], w1=present, w2=elsewhere), catalog, members)
+    result, advice = selection.after_cluster_restore(
+        observed(names, [], w1=present, w2=elsewhere), catalog, members
+    )
     assert [each.titles for each in result.transfers] == ["PVC shop/gone"]
-    assert result.problems[0].endswith("kubeforge volumes move shop/moved --to w2")
+    assert advice[0].endswith("kubeforge volumes move shop/moved --to w2")
     both = observed(["moved"], [], w1=elsewhere, w2=elsewhere)
-    assert "w2 has made its last copy" in selection.after_cluster_restore(both, catalog, members).problems[0]
-    assert not selection.after_cluster_restore(observed(names, [], w2=LARGE), catalog, members).transfers
+    assert "w2 has made its last copy" in selection.after_cluster_restore(both, catalog, members)[1][0]
+    result, _ = selection.after_cluster_restore(observed(names, [], w2=LARGE), catalog, members)
+    assert result == planning.Selection([], ["w1 may lack volumes, but it cannot be reached"])
 
 
 @pytest.mark.parametrize(
@@ -121,9 +124,60 @@ def test_unknown_time_or_id_is_rejected(at: str) -> None:
         copies.choose(copies.Catalog([]), [copy()], at)
 
 
-def test_pod_that_waits_for_a_deleted_pvc_decides_where_it_is_restored() -> None:
-    waiting = pod("db-0", "", "data", nodeSelector={node_storage.NODE_LABEL: "w3"})
+@pytest.mark.parametrize("claims", [["data"], ["data", "log"]], ids=["one-pvc", "two-pvcs"])
+def test_pod_that_waits_for_a_deleted_pvc_decides_where_it_is_restored(claims: list[str]) -> None:
+    waiting = pod("db-0", "", *claims, nodeSelector={node_storage.NODE_LABEL: "w3"})
     del waiting["spec"]["nodeName"]
     cluster = observed([], [waiting], w2=LARGE, w3=SMALL)
     (transfer,) = selection.new_volume(cluster, copies.Catalog([copy()]), "shop/data", "").transfers
     assert (transfer.source, transfer.target) == ("", "w3")
+
+
+@pytest.mark.parametrize(
+    ("mode", "at", "hours"),
+    [
+        ("", "", 2),
+        ("pause", "", 2),
+        ("live", "", 1),
+        ("", "2026-12-20T01:30", 4),
+        ("", copy(hours=1).id[:8], 1),
+    ],
+    ids=["default", "pause", "live", "time", "id"],
+)
+def test_restore_prefers_a_crash_consistent_copy_and_names_a_newer_one(
+    mode: str, at: str, hours: int
+) -> None:
+    cluster = observed(["data"], [], w1=LARGE)
+    cluster.pvcs["shop/data"]["metadata"]["annotations"] |= {records.MODE: mode} if mode else {}
+    catalog = copies.Catalog(
+        [copy(hours=age, consistency="live" if age % 2 else "paused") for age in (4, 3, 2, 1)]
+    )
+    (transfer,) = selection.restores(cluster, catalog, [copy().volume], at).transfers
+    assert transfer.items[0].copy == catalog.copies[4 - hours]
+    offers = [line[-8:] for line in planning.describe([transfer], cluster, NOW) if "--at" in line]
+    assert offers == ([] if hours == 1 else [copy(hours=hours - 1).id[:8]])
+
+
+def test_recreated_pvc_is_offered_the_earlier_ones_copy_but_never_gets_it_unasked() -> None:
+    earlier = msgspec.structs.replace(copy(hours=5, consistency="paused"), volume=copy("other").volume)
+    cluster, offer = (
+        observed(["data"], [], w1=LARGE),
+        f"kubeforge volumes restore shop/data --at {earlier.id[:8]}",
+    )
+    result = selection.restores(cluster, copies.Catalog([earlier]), [copy().volume])
+    assert not result.transfers and result.problems[0].endswith(offer)
+    catalog = copies.Catalog([earlier, copy()])
+    (transfer,) = selection.restores(cluster, catalog, [copy().volume]).transfers
+    assert transfer.items[0].copy == copy()
+    assert any(line.endswith(offer) for line in planning.describe([transfer], cluster, NOW))
+    (beside,) = selection.new_volume(cluster, catalog, "shop/data", "new").transfers
+    assert beside.items[0].copy == copy()
+
+
+@pytest.mark.parametrize("disks", [{"w2": SMALL}, {"w1": SMALL}], ids=["lost-node", "in-place"])
+def test_copy_of_unknown_size_on_disk_is_tried_if_its_pvc_fits(disks: dict[str, messages.Reply]) -> None:
+    cluster = observed(["data"], [], **disks)
+    catalog = copies.Catalog([msgspec.structs.replace(copy(), bytes=900 << 20)])
+    assert not selection.restores(cluster, catalog, [copy().volume]).transfers
+    cluster.pvs[copy().volume]["spec"]["capacity"] = {"storage": "1Mi"}
+    assert selection.restores(cluster, catalog, [copy().volume]).transfers
