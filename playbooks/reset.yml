@@ -70,6 +70,9 @@
         pod_cidrs: "{{ kubeforge_pod_cidr.split(',') if inventory_hostname in groups.cluster else [] }}"
         container_runtime_endpoint: "{{ kubeforge_cri_endpoint | default('') }}"
         mounts: [/var/lib/kubelet/]
+        kept: >-
+          {{ [kubeforge_node_storage_path | default(volumes)] | product(kubeforge_kept_volumes[inventory_hostname] | default([]))
+             | map('join', '/') }}
         cleanups:
           - /opt/kubeforge/venv/bin/kube-proxy --cleanup
           - python3 -IS /etc/kubeforge/firewall.py /etc/kubeforge/firewall.json remove
@@ -103,6 +106,7 @@
           - /etc/systemd/system/containerd.service.d/kubeforge-proxy.conf
           - /etc/kubeforge
           - /run/kubeforge-rollout*
+          - /run/kubeforge-runtime
           - /run/kubeforge-vip.*
           - /opt/cni/bin/kubeforge-ipam
           - /opt/kubeforge

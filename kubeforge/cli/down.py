@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated
 
 import msgspec
@@ -15,7 +15,7 @@ from kubeforge.config import backups, node_storage
 from kubeforge.inventory import clouds, hybrid, model
 from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.membership import stage as membership
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.migration import network_plugin
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
@@ -23,12 +23,13 @@ from kubeforge.stages.converge import ansible
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import ownership
 from kubeforge.stages.preflight import stage as preflight
-from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.state import encryption_keys, identity
+from kubeforge.state import encryption_keys, identity, journal
 from kubeforge.state import local as states
 from kubeforge.state.remote import exchange
 from kubeforge.workflows import system_packages
+
+_RETAINED_RECORD = "retained-volumes.json"
 
 
 def down(
@@ -60,6 +61,7 @@ def down(
         for machine in cluster_inventory.machines
         if provider is None or hybrid.is_outside_cloud(machine)
     ]
+    retained = _retained_volumes(state, machines)
     if not yes:
         created_names = (
             [spec.name for spec in provisioning.machine_specs(cluster_inventory)] if provider else []
@@ -76,7 +78,11 @@ def down(
             else ""
         )
         common.print_lines(
-            volume_losses.data_loss_warnings(state, None, cloud=clouds.is_cloud_provider(settings))
+            volume_losses.data_loss_warnings(
+                state,
+                cloud=clouds.is_cloud_provider(settings),
+                kept=retained,
+            )
         )
         common.print_lines(
             f"The backup {path} will be deleted." for path in sorted(state.backups_dir.glob("*"))
@@ -85,6 +91,7 @@ def down(
         if not output.confirm(f"{prompt} All its data will be lost{volumes}."):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
+        journal.write_record(state.root / _RETAINED_RECORD, retained if any(retained.values()) else None)
         view = common.create_reporter()
         kept_disks: dict[str, int] | None = {}
         # Machines that are not deleted keep a snapshot of their datastore.
@@ -104,7 +111,7 @@ def down(
         view.stage_started("down")
         try:
             if machines and state.super_admin_kubeconfig.exists():
-                _clean(cluster_inventory, state, machines, view, keys, force)
+                _clean(cluster_inventory, state, machines, view, keys, force, retained)
             if provider is not None:
                 if clouds.is_cloud_provider(cluster_inventory.settings):
                     cluster = cluster_inventory.settings
@@ -112,12 +119,18 @@ def down(
                         state, view.step, provider=cluster.provider, name=cluster.name, force=force
                     )
                 active_session.release_locks()
-                _destroy_cloud_resources(provider, view, disks_stay=kept_disks != {})
+                destruction.destroy_cluster(provider, view.step, disks_stay=kept_disks != {})
         finally:
             view.close()
         ansible.drop_ssh_connections(state)
         _remove_state(state)
     common.console.print(f"Cluster {cluster_inventory.settings.name} is gone.")
+    directory = cluster_inventory.settings.node_storage.path
+    common.print_lines(
+        f"{directory}/{name} stays on {machine}, because its reclaim policy is Retain."
+        for machine, names in retained.items()
+        for name in names
+    )
     if snapshot_machines:
         snapshot = key_checks.final_snapshot_path(cluster_inventory)
         what = (
@@ -135,6 +148,18 @@ def down(
         common.print_lines(["Objects that a KMS plugin encrypted also need that plugin and its key."])
     if kept_disks != {}:
         common.console.print(_describe_remaining_resources(cluster_inventory, kept_disks), soft_wrap=True)
+
+
+def _retained_volumes(state: states.ClusterState, machines: Sequence[model.Machine]) -> dict[str, list[str]]:
+    """Return the volumes that stay on the user's own machines. After an interruption, the API may be gone."""
+    names = [machine.name for machine in machines]
+    try:
+        volumes = volume_losses.find(state, names)
+    except (volume_losses.VolumeListError, errors.StateError):
+        return journal.read_record(state.root / _RETAINED_RECORD, dict[str, list[str]]) or {}
+    return {
+        name: [item.retained for item in volumes if item.node == name and item.retained] for name in names
+    }
 
 
 def _needs_encryption_key(
@@ -187,6 +212,7 @@ def _clean(
     view: Reporter,
     keys: bytes = b"",
     force: bool = False,
+    retained: Mapping[str, Sequence[str]] | None = None,
 ) -> None:
     """Uninstall KubeForge from `machines`, after checking that `keys` decrypt the snapshot that it saves.
 
@@ -209,7 +235,7 @@ def _clean(
     if not (machines := system_packages.remove_leftovers(machines, facts_by_name, state)):
         return
     converge.write_ansible_inventory(network_plugin.with_both_plugins(inventory, facts_by_name), state, {})
-    arguments: tuple[str, ...] = ("--limit", ",".join(machine.name for machine in machines))
+    saves = True
     holders = [
         machine
         for machine in datastore.datastore_machines(subset)
@@ -218,11 +244,9 @@ def _clean(
     if holders and (keys or key_checks.custom_configuration_path(inventory)):
         _save_and_check_snapshot(inventory, state, holders, view, keys, force)
         # A machine that was unreachable may be back, and must not be reset without its snapshot.
-        if len(holders) == len(datastore.datastore_machines(subset)):
-            arguments += ("--skip-tags", "save")
-    converge.play(
-        inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=arguments
-    )
+        saves = len(holders) < len(datastore.datastore_machines(subset))
+    kept = {machine.name: (retained or {}).get(machine.name, ()) for machine in machines}
+    destruction.reset_cluster(inventory, state, kept, view.step, saves=saves)
 
 
 def _save_and_check_snapshot(
@@ -238,10 +262,7 @@ def _save_and_check_snapshot(
     Raises: errors.MachineError, errors.ConvergeError.
     """
     versions = [key_checks.snapshot_version(inventory, state, machine) for machine in holders]
-    only_save = ("--limit", ",".join(machine.name for machine in holders), "--tags", "save")
-    converge.play(
-        inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=only_save
-    )
+    destruction.save_final_snapshot(inventory, state, [machine.name for machine in holders], view.step)
     # A stopped etcd saves nothing, and an older snapshot there may be another cluster's.
     saved = (
         machine
@@ -265,15 +286,3 @@ def _save_and_check_snapshot(
         raise errors.MachineError(
             [error.message], hint=f"nothing was removed; {remedy} with --force"
         ) from error
-
-
-def _destroy_cloud_resources(provider: interface.Provider, view: Reporter, *, disks_stay: bool) -> None:
-    from kubeforge.stages.provision.stacks.provider import StackProvider
-
-    try:
-        if isinstance(provider, StackProvider):
-            provider.destroy(view.step, disks_stay=disks_stay)
-        else:
-            provider.destroy(view.step)
-    except interface.ProvisionError as error:
-        raise provisioning.to_provision_failure(error) from error

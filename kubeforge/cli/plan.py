@@ -12,7 +12,7 @@ import typer
 from rich import text
 
 from control_plane.lib import rehearsal_protocol
-from kubeforge import __version__, errors, progress
+from kubeforge import __version__, data_loss, errors, progress
 from kubeforge.cli import common, output, scope, signals, version
 from kubeforge.inventory import load
 from kubeforge.inventory.model import Inventory
@@ -161,15 +161,14 @@ def plan(
     command += " --allow-pod-restarts" if result.needs("pod_restarts") else ""
     command += " --packages" if packages else ""
     is_held = guard.is_held_by_pdb(result.effects)
-    command += f" {guard.FLAG}" if result.needs("downtime") and not is_held else ""
-    common.print_lines(
-        [
-            "",
-            f"{items} changes on {changed_count} of "
-            f"{len(result.machines)} machines. "
-            f"{'Once the PDB allows it, apply' if is_held else 'Apply'} them with: {command}",
-        ]
+    command += (
+        f" {guard.FLAG}" if result.needs("downtime") and not (is_held or result.needs("data_loss")) else ""
     )
+    apply = "Once the PDB allows it, apply" if is_held else "Apply"
+    if result.needs("data_loss"):
+        apply = "Once the data is safe, apply"
+    summary = f"{items} changes on {changed_count} of {len(result.machines)} machines."
+    common.print_lines(["", f"{summary} {apply} them with: {command}"])
     raise typer.Exit(code)
 
 
@@ -184,13 +183,13 @@ def _print_steps(result: model.Plan) -> None:
 def _print_effects(effects: Effects, *, lacks_volumes: bool) -> None:
     common.console.print(f"\n{effects_report.TITLE}", style="bold")
     common.print_lines(effects_report.lines(effects, lacks_volumes=lacks_volumes))
+    stops = []
+    if effects.loses_data:
+        stops.append(f"it destroys data: {guard.data_advice(effects.data, f'add {data_loss.FLAG}')}")
     if effects.blockers:
-        common.console.print(
-            f"  `up` stops before it harms a ready pod: {guard.advice(effects, f'add {guard.FLAG}')}.",
-            style="red",
-            markup=False,
-            soft_wrap=True,
-        )
+        stops.append(f"it harms a ready pod: {guard.advice(effects, f'add {guard.FLAG}')}")
+    for stop in stops:
+        common.console.print(f"  `up` stops before {stop}.", style="red", markup=False, soft_wrap=True)
 
 
 def _run_rehearsal(

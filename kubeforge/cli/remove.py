@@ -4,25 +4,28 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
 import typer
 
-from kubeforge import api_session
+from kubeforge import data_loss, errors
 from kubeforge.cli import common, output, volume_actions
 from kubeforge.config import decode
 from kubeforge.inventory import applied, model
 from kubeforge.operations.backup import scheduled
 from kubeforge.operations.effects import guard
-from kubeforge.operations.membership import stage
+from kubeforge.operations.membership import credentials, stage
 from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import journal
 from kubeforge.state import local as states
 from kubeforge.workflows import preparation
 from kubeforge.workflows.context import Context
 from kubeforge.workflows.decisions import decision
 from kubeforge.workflows.decisions.consent import Consent
+from kubeforge.workflows.decisions.model import Plan
 
 
 def _accepts_offer_to_move(inventory: model.Inventory, state: states.ClusterState, names: list[str]) -> bool:
@@ -46,13 +49,16 @@ def remove(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Do not wait for pods to be evicted, and ignore their PodDisruptionBudgets."
+            "--force",
+            help="Do not wait for pods to be evicted, and ignore their PodDisruptionBudgets. Credentials are "
+            "revoked even if data then stops the removal.",
         ),
     ] = False,
     timeout: Annotated[
         str, typer.Option("--timeout", metavar="TIME", help="How long to wait for pods to be evicted.")
     ] = f"{drain.TIMEOUT_SECONDS / 60:.0f}m",
     allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
+    allow_data_loss: common.AllowDataLossOption = False,
     move_volumes: Annotated[
         bool,
         typer.Option(
@@ -68,49 +74,50 @@ def remove(
         raise typer.BadParameter(str(error), param_hint="--timeout") from error
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
+    given = Consent(downtime=allow_downtime, data_loss=allow_data_loss)
+    connected_inventory = msgspec.structs.replace(
+        provisioning.with_connections(cluster_inventory, state), allows_downtime=allow_downtime
+    )
     move_volumes = move_volumes or (not yes and _accepts_offer_to_move(cluster_inventory, state, names))
     if move_volumes:
+        common.refresh_state(cluster_inventory, state)
+        # An interrupted move has been decided, and may keep pods down until it is finished.
+        if not journal.entries(state, journal.VOLUMES):
+            plan = _decide(connected_inventory, state, names, given, force=force, moves_volumes=True)
+            stage.require_quorum(connected_inventory, state, plan.membership.first)
         volume_actions.vacate(
             cluster_inventory, state, names, yes=yes, force=force, allows_downtime=allow_downtime
         )
-    if not yes:
-        common.print_lines(volume_losses.data_loss_warnings(state, names))
-        with contextlib.suppress(api_session.ApiError):  # The warnings have said that the API is unavailable.
-            for node, path in volume_actions.find_unused_directories(cluster_inventory, state, names):
-                common.print_lines([f"The old data in {path} on {node} will be lost."])
-        if not output.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
-            common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "remove") as active_session:
-        connected_inventory = msgspec.structs.replace(
-            provisioning.with_connections(cluster_inventory, state), allows_downtime=allow_downtime
-        )
-        # An interrupted run may have left nothing to do but to publish the state.
-        removed_names = stage.already_removed(connected_inventory, state, names)
-        to_remove = stage.find_members(
-            connected_inventory, state, [name for name in names if name not in removed_names]
-        )
-        view = common.create_reporter()
-        view.stage_started("remove")
-
-        def move_new_volumes() -> None:
-            if move_volumes:
-                volume_actions.vacate_again(
-                    cluster_inventory, state, names, view, force=force, allows_downtime=allow_downtime
-                )
-
         try:
-            context = Context(
-                state=state, reporter=view, now=common.now(), consent=Consent(downtime=allow_downtime)
-            )
-            plan = decision.decide_removal(connected_inventory, to_remove, force=force)
-            preparation.confirm(context, plan, None, shlex.join(["kubeforge", "remove", *names]))
+            plan = _decide(connected_inventory, state, names, given, force=force)
+        except data_loss.Refused as refusal:
+            if force:
+                _revoke_despite(refusal, connected_inventory, state, names, yes=yes)
+            raise
+        if not yes and not output.confirm(
+            f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"
+        ):
+            common.exit_declined("nothing was removed")
+        to_remove = plan.membership.first
+        removed_names = [name for name in names if all(member.name != name for member in to_remove)]
+        with contextlib.closing(common.create_reporter()) as view:
+            view.stage_started("remove")
+
+            def move_new_volumes() -> None:
+                if move_volumes:
+                    volume_actions.vacate_again(
+                        cluster_inventory, state, names, view, force=force, allows_downtime=allow_downtime
+                    )
+
             active_session.release_locks(*names)
             warnings = stage.remove_machines(
                 plan.inventory,
                 state,
-                plan.membership.first,
+                to_remove,
                 view.step,
                 force=force,
+                allows_data_loss=allow_data_loss,
                 timeout=seconds,
                 after_drain=move_new_volumes,
             )
@@ -118,8 +125,6 @@ def remove(
             if removed_names or any(member.roles != ("workers",) for member in to_remove):
                 running = applied.as_applied(connected_inventory, state)
                 warnings = [*warnings, *scheduled.back_up_after_change(running, state, view.step)]
-        finally:
-            view.close()
     for warning in warnings:
         common.console.print(f"warning: {warning}", markup=False, soft_wrap=True)
     if removed_names:
@@ -130,4 +135,47 @@ def remove(
         common.console.print(
             f"Remove {', '.join(still_listed)} from the inventory too. Otherwise the next `kubeforge up` "
             "undoes this."
+        )
+
+
+def _decide(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    names: Sequence[str],
+    given: Consent,
+    *,
+    force: bool,
+    moves_volumes: bool = False,
+) -> Plan:
+    """Return the plan, if the user has agreed to all of it. Raises: errors.KubeforgeError."""
+    # An interrupted run may have left nothing to do but to publish the state.
+    removed_names = stage.already_removed(inventory, state, names)
+    leaving = stage.find_members(inventory, state, [name for name in names if name not in removed_names])
+    stage.require_remaining_datastore(state, leaving)
+    plan = decision.decide_removal(inventory, leaving, force=force, moves_volumes=moves_volumes)
+    flags = [*(["--force"] if force else []), *(["--move-volumes"] if moves_volumes else [])]
+    with contextlib.closing(common.create_reporter()) as view:
+        view.stage_started("plan")
+        context = Context(state=state, reporter=view, now=common.now(), consent=given)
+        return preparation.confirm(context, plan, None, shlex.join(["kubeforge", "remove", *names, *flags]))
+
+
+def _revoke_despite(
+    refusal: errors.KubeforgeError,
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    names: Sequence[str],
+    *,
+    yes: bool,
+) -> None:
+    """Lock out machines that may be compromised, although their data keeps them from being removed."""
+    listed = ", ".join(names)
+    if yes or output.confirm(f"{listed} cannot be removed without losing data. Revoke the credentials now?"):
+        common.print_warnings(
+            [*credentials.revoke(inventory, state, names, force=True), *journal.share(state)]
+        )
+        refusal.hint = refusal.hint.replace(
+            guard.UNCHANGED,
+            f"the credentials of {listed} are revoked, and no data was destroyed. To move volumes off a "
+            "machine that you trust, first let it join again with kubeforge up",
         )

@@ -12,11 +12,12 @@ from kubeforge.cli import common, output
 from kubeforge.inventory import applied, members, model
 from kubeforge.operations.effects import guard
 from kubeforge.operations.membership import removal_plan
-from kubeforge.operations.upgrade import kubernetes_rollback, waves
+from kubeforge.operations.upgrade import kubernetes_rollback, lasting_changes, waves
 from kubeforge.operations.upgrade import rollback as rollouts
 from kubeforge.operations.volumes import transfer
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.verify import last_failure
 from kubeforge.state import identity, journal
 from kubeforge.state import local as states
 from kubeforge.state.remote import session
@@ -87,7 +88,10 @@ def rollback(
             view.stage_started("rollback")
             rollouts.run(connected_inventory, state, target_release, view.step, state.publish)
             # The machines have their earlier settings again, and another release takes over.
-            states.remove_tree(state.journal_dir)
+            # Unfinished work on data stays: the record of a move can be all that is left of a PV.
+            journal.finish(state, journal.ROLLOUT, journal.REMOVAL)
+            for record in (applied, last_failure, lasting_changes):
+                record.forget(state)
             common.print_warnings(journal.share(state))
         finally:
             view.close()

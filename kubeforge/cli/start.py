@@ -9,6 +9,7 @@ import typer
 
 from kubeforge.cli import common
 from kubeforge.operations import shutdown
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 
@@ -38,7 +39,7 @@ def start(
             specs = provisioning.machine_specs(cluster_inventory)
             try:
                 if names == {spec.name for spec in specs}:
-                    provider.ensure(specs, view.step)
+                    destruction.ensure(cluster_inventory, state, provider, view.step)
                 else:
                     view.note(
                         "warning: the inventory's machines differ from the existing ones; see: kubeforge plan"

@@ -57,6 +57,7 @@ def up(
         ),
     ] = False,
     allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
+    allow_data_loss: common.AllowDataLossOption = False,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     cluster_inventory, state = common.open_cluster(inventory)
@@ -78,6 +79,7 @@ def up(
             pod_restarts=allow_pod_restarts,
             continuation=True,
             downtime=allow_downtime,
+            data_loss=allow_data_loss,
             empty_datastore=start_empty,
         )
 

@@ -67,6 +67,10 @@ def _path(state: states.ClusterState) -> Path:
     return state.journal_dir / "applied.json"
 
 
+def forget(state: states.ClusterState) -> None:
+    journal.write_record(_path(state), None)
+
+
 def read(state: states.ClusterState) -> Record | None:
     """Return the record, unless release 0.6 made the last change. `up` replaces a damaged one."""
     with contextlib.suppress(errors.StateError):

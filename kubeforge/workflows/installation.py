@@ -13,6 +13,8 @@ from kubeforge import errors, fan_out, waiting
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.backup import scheduled
+from kubeforge.operations.destruction import losses
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials, deleted_nodes
 from kubeforge.operations.membership import stage as membership
@@ -37,7 +39,6 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import checks, immutable_settings, ownership, trust
 from kubeforge.stages.preflight import stage as preflight
-from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import encryption, identity, journal, volume_keys
@@ -85,7 +86,12 @@ def _remove_from_cluster(
     remaining_names = {machine.name for machine in outcome.inventory.machines}
     step = context.reporter.step
     for warning in membership.remove_machines(
-        outcome.inventory, context.state, leaving_members, step, rejoining=remaining_names
+        outcome.inventory,
+        context.state,
+        leaving_members,
+        step,
+        allows_data_loss=context.consent.data_loss,
+        rejoining=remaining_names,
     ):
         context.reporter.note(f"warning: {warning}")
 
@@ -420,13 +426,17 @@ def _delete_machines(context: Context, inventory: model.Inventory, leaving_names
     provider = provisioning.provider(inventory, context.state)
     if provider is None:
         return
-    drain.drain_nodes(inventory, context.state, leaving_names, context.reporter.step)
-    for warning in credentials.revoke(inventory, context.state, leaving_names):
+    state, step = context.state, context.reporter.step
+    drain.drain_nodes(inventory, state, leaving_names, step)
+    departures = [losses.Departure(name, "deleted") for name in leaving_names]
+    clearance = destruction.clear(
+        inventory, state, departures, step, allows_data_loss=context.consent.data_loss
+    )
+    for warning in credentials.revoke(inventory, state, leaving_names):
         context.reporter.note(f"warning: {warning}")
-    try:
-        provider.delete_machines(context.reporter.step)
-    except interface.ProvisionError as error:
-        raise provisioning.to_provision_failure(error) from error
+    destruction.delete(provider, clearance, step)
+    for warning in destruction.delete_volume_objects(state, clearance):
+        context.reporter.note(f"warning: {warning}")
     drain.delete_nodes(context.state, leaving_names)
     members.remove_members(context.state, leaving_names)
 

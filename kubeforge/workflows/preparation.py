@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from kubeforge import fan_out
+from kubeforge import data_loss, fan_out
 from kubeforge.inventory import applied, example_addresses, members, model
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.effects import assessment, guard
 from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import credentials
@@ -65,7 +66,13 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
             cost := provisioning.describe_cost(outcome.inventory, context.state)
         ):
             context.reporter.note(cost)
-        machines = provider.ensure(specs, context.reporter.step)
+        machines = destruction.ensure(
+            outcome.inventory,
+            context.state,
+            provider,
+            context.reporter.step,
+            allows_data_loss=context.consent.data_loss,
+        )
         machine_states = provider.describe()
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
@@ -99,6 +106,18 @@ def request_for(context: Context, outcome: Outcome) -> observation.Request:
     )
 
 
+def with_effects(
+    plan: plans.Plan, state: states.ClusterState, wanted: model.Inventory | None, command: str = ""
+) -> plans.Plan:
+    """Add what a plan does to data and to workloads, and the refusals that follow from that."""
+    verdict = destruction.assess(
+        plan.inventory, state, plan.departures, moves_volumes=plan.disruption.moves_volumes
+    )
+    effects = assessment.assess(state, wanted, plan.disruption)
+    effects = msgspec.structs.replace(effects, notes=(*verdict.notes, *effects.notes))
+    return decision.with_effects(plan, effects, command, verdict.losses)
+
+
 def confirm(
     context: Context, plan: plans.Plan, wanted: model.Inventory | None, command: str = ""
 ) -> plans.Plan:
@@ -112,8 +131,12 @@ def confirm(
         context.reporter.note(f"warning: {warning}")
     if plan.disruption.concerns_pods:
         context.reporter.step("", "checking the effect on workloads")
-    plan = decision.with_effects(plan, assessment.assess(context.state, wanted, plan.disruption), command)
-    consent.require(plan.refusals, context.consent)
+    plan = with_effects(plan, context.state, wanted, command)
+    try:
+        consent.require(plan.refusals, context.consent)
+    except consent.Question as question:
+        question.problems += tuple(guard.describe_data(plan.effects.data))
+        raise
     guard.enforce(plan.effects, context.reporter.note, allows_downtime=True, command=command)
     return plan
 
@@ -126,7 +149,13 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         context.held.acquire_locks(wanted.control_plane)  # includes newly created machines
     observed = observation.observe(wanted, state, request, context.reporter.step)
     air_gap_check.require_machines(wanted, observed.facts)
-    plan = confirm(context, decision.decide(wanted, observed, request), wanted)
+    plan = decision.decide(wanted, observed, request)
+    try:
+        plan = confirm(context, plan, wanted)
+    except data_loss.Refused:  # The credentials of machines that are gone do not wait for that consent.
+        new_machines.forget_recreated(context, outcome)
+        new_machines.forget_nodeless(context, plan.inventory, plan.membership.already_left)
+        raise
     preflight.cache_facts(state, observed.facts)
     if blocking := kubelet_certificates.enable_verification(
         plan.inventory, observed.facts, state, context.now

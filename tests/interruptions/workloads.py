@@ -91,6 +91,15 @@ async def deploy_ledger(api: rest.Client) -> None:
     await api.create(resources.STATEFUL_SETS, ledger, "shop")
 
 
+async def stop_ledger(api: rest.Client) -> None:
+    await api.patch(resources.STATEFUL_SETS, "ledger", {"spec": {"replicas": 0}}, "shop")
+
+
+async def retain_rows(api: rest.Client) -> None:
+    patch = {"spec": {"persistentVolumeReclaimPolicy": "Retain"}}
+    await api.patch(resources.PERSISTENT_VOLUMES, LEDGER_VOLUMES["rows"], patch)
+
+
 async def report_w2_not_ready(api: rest.Client) -> None:
     """It lasts until the clock moves, because the simulated kubelet keeps working."""
     patch = {"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}

@@ -49,6 +49,7 @@ class Stranded(msgspec.Struct, frozen=True, kw_only=True):
     backups: tuple[Backup, ...] = ()
     receivers: tuple[model.Machine, ...] = ()
     unreachable: tuple[str, ...] = ()
+    others_have_backups: bool = False
 
 
 def find_stranded(
@@ -88,6 +89,7 @@ def find_stranded(
         backups=tuple(without_copies(at_risk, kept)),
         receivers=receivers,
         unreachable=tuple(sorted(leaving_names - found.keys())),
+        others_have_backups=bool(kept),
     )
 
 

@@ -60,6 +60,8 @@ def assess(
         cluster = await snapshot.read(api)
         for name, volume in disruption.transferred.items():
             cluster.objects["PersistentVolume"][Ref("PersistentVolume", "", name)] = volume
+        if disruption.moves_volumes:
+            snapshot.detach_volumes(cluster, disruption.removed)
         assessment = _Assessment(cluster, inventory, disruption)
         await assessment.check_admission(api)
         return assessment
@@ -265,7 +267,7 @@ class _Assessment:
         found = [effect for owner, fates in self._fates for effect in self._workload_effects(owner, fates)]
         found.sort(key=lambda effect: (not effect.blocks, _ORDER.index(effect.outcome), effect.workload))
         temporary = [loss for owner, fates in self._fates for loss in data.temporary_volumes(owner, fates)]
-        persistent = data.persistent_volumes(self._cluster, self._disruption)
+        persistent = data.of_deleted_claims(self._cluster, self._disruption.deleted)
         return model.Effects(
             workloads=tuple(found),
             data=(*persistent, *dict.fromkeys(self._host_paths), *temporary),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from control_plane.api import meta, node_storage, resources
@@ -28,7 +27,7 @@ from kubeforge.stages.software import switching
 from kubeforge.state import local as states
 
 _DRAIN_REQUEST = "drain the node, because its pods have exclusive CPUs or pinned memory"
-_NEW_RUNTIME = re.compile(r'^-\s*"?containerRuntimeEndpoint\b', re.MULTILINE)
+_NEW_RUNTIME = "drain the node, because it gets another container runtime"
 _QUICK_LOOK_SECONDS = 10.0
 
 
@@ -64,9 +63,9 @@ def add_role_changes(disruption: Disruption, lines_by_machine: Mapping[str, Sequ
     """Add what the roles report in check mode, with their diffs. Each machine speaks only for itself."""
     draining = [name for name, lines in lines_by_machine.items() if _DRAIN_REQUEST in lines]
     add_drains(disruption, draining, "its CPU or memory manager settings change")
-    for name, lines in lines_by_machine.items():
-        if any(_NEW_RUNTIME.search(line) for line in lines):
-            disruption.rebooted[name] = f"{name} gets another container runtime"
+    switched = [name for name, lines in lines_by_machine.items() if _NEW_RUNTIME in lines]
+    add_drains(disruption, switched, "it gets another container runtime")
+    disruption.rebooted |= {name: f"{name} gets another container runtime" for name in switched}
     for unit in ("containerd", "kubelet"):
         restart = {f"restart {unit}", f"restart {unit}.service"}
         names = [name for name, lines in lines_by_machine.items() if not restart.isdisjoint(lines)]
@@ -142,6 +141,9 @@ def add_addons(disruption: Disruption, planned: Iterable[tuple[str, server_side_
             disruption.deleted[ref] = f"the add-on {addon} removes {ref}"
         elif change.action in ("create", "update"):
             disruption.reconfigured.add(ref)
+        for name in change.deleted_claims:
+            claim = Ref("PersistentVolumeClaim", ref.namespace, name)
+            disruption.deleted[claim] = f"the add-on {addon} scales {ref} down"
         if change.replaces_pods:
             disruption.updated[ref] = f"the add-on {addon} changes its pod template"
     for ref in disruption.reconfigured & disruption.deleted.keys():

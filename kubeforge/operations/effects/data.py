@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from control_plane.api import meta, pod_references
 from control_plane.api.meta import Object
+from control_plane.lib.volume_copies import records
 from kubeforge.operations.effects import model, nodes, requirements
 from kubeforge.operations.effects.model import Ref
 from kubeforge.operations.effects.pods import Fate, Owner
@@ -18,17 +19,43 @@ _SYSTEM_PATH = re.compile(
 """What agents mount to reach their node. Every node has its own."""
 
 
-def persistent_volumes(cluster: Snapshot, disruption: model.Disruption) -> Iterator[model.DataLoss]:
-    removed, deleted = disruption.removed, disruption.deleted
-    for volume in cluster.all("PersistentVolume"):
+def of_deleted_claims(cluster: Snapshot, deleted: Mapping[Ref, str]) -> Iterator[model.DataLoss]:
+    """Yield the volumes whose PVC is deleted: directly, with its namespace, or with its owners."""
+    claims = {meta.uid_of(claim): claim for claim in cluster.all(requirements.PVC)}
+    for volume in cluster.all("PersistentVolume") if deleted else ():
         spec, owner = volume["spec"], owner_of(volume)
-        size = (spec.get("capacity") or {}).get("storage", "")
-        node = nodes.local_node_of(volume)
+        claim = cluster.get(owner.kind, owner.namespace, owner.name) or {"metadata": {}}
+        causes = [
+            deleted.get(Ref(reference["kind"], owner.namespace, reference["name"]))
+            for reference in claim["metadata"].get("ownerReferences") or ()
+        ]
         cause = deleted.get(owner) or deleted.get(Ref("Namespace", "", owner.namespace))
-        if node in removed:
-            yield model.DataLoss(type="local", owner=owner, volume=f"{size} on {node}", cause=removed[node])
-        elif cause and spec.get("persistentVolumeReclaimPolicy") == "Delete":
-            yield model.DataLoss(type="pvc", owner=owner, volume=size, cause=cause)
+        cause = cause or (causes[0] if causes and all(causes) else None)
+        if cause and spec.get("persistentVolumeReclaimPolicy") == "Delete" and not is_scratch(volume, claims):
+            yield model.DataLoss(
+                type="pvc",
+                owner=owner,
+                volume=(spec.get("capacity") or {}).get("storage", ""),
+                cause=cause,
+                remedy="to keep the volumes, set the persistentVolumeReclaimPolicy of their PVs to Retain",
+            )
+
+
+def is_scratch(volume: Object, claims: Mapping[str, Object]) -> bool:
+    """Return whether a PV is already being deleted, or is a pod's ephemeral volume. `claims` are by UID."""
+    claim = claims.get((volume["spec"].get("claimRef") or {}).get("uid", ""), {"metadata": {}})
+    pod = meta.controller_of(claim)
+    # A StatefulSet also gives a PVC to its pod, but that one's name ends with the pod's.
+    is_ephemeral = pod and pod["kind"] == "Pod" and meta.name_of(claim).startswith(f"{pod['name']}-")
+    is_deleted_with_claim = volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"
+    return records.is_being_deleted(volume) or bool(is_ephemeral and is_deleted_with_claim)
+
+
+def is_unshared_host_path(volume: Object) -> bool:
+    """Return whether a PV is a directory on whichever node runs its pod. One for many may be a share."""
+    spec = volume["spec"]
+    is_for_many = any("Many" in mode for mode in spec["accessModes"])
+    return "hostPath" in spec and not is_for_many and not nodes.local_node_of(volume)
 
 
 def owner_of(volume: Object) -> Ref:
@@ -61,7 +88,7 @@ def check_host_paths(
         return
     volumes = requirements.bound_volumes(pod, cluster)
     paths = [(owner.ref, path, False) for path in _written_host_paths(pod["spec"])] + [
-        (owner_of(volume), spec["hostPath"]["path"], not any("Many" in mode for mode in spec["accessModes"]))
+        (owner_of(volume), spec["hostPath"]["path"], is_unshared_host_path(volume))
         for volume in volumes.values()
         if "hostPath" in (spec := volume["spec"]) and not nodes.local_node_of(volume)
     ]

@@ -1,21 +1,37 @@
-"""Stops a command before it harms a workload that is working."""
+"""Stops a command before it loses data, or harms a workload that is working."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from kubeforge import errors
+from kubeforge import data_loss, errors
 from kubeforge.inventory import model as inventories
 from kubeforge.operations.effects import evictions, model, nodes, report
 from kubeforge.stages.builtin_objects import recovery, workloads
 
 FLAG = recovery.DOWNTIME_FLAG
 FLAG_HELP = "Continue although running pods could not come back after the change."
+UNCHANGED = "nothing was changed"
 _CONTROL_PLANE_TAINT = nodes.describe_taint(inventories.CONTROL_PLANE_TAINT)
 
 
 class WorkloadsAtRisk(errors.MachineError):
     """Pods that are ready now could not come back after a change, or the check for that failed."""
+
+
+def refuse_losses(losses: Sequence[model.DataLoss], use_of_flag: str, *, outcome: str = UNCHANGED) -> None:
+    """Raise data_loss.Refused if the only copy of any data would be destroyed."""
+    if blocking := [loss for loss in losses if loss.blocks]:
+        problems = [f"data would be lost: {report.describe_loss(loss)}" for loss in blocking]
+        raise data_loss.Refused(
+            report.bounded(problems), hint=f"{outcome}; {data_advice(losses, use_of_flag)}"
+        )
+
+
+def data_advice(losses: Sequence[model.DataLoss], use_of_flag: str) -> str:
+    """Return the ways to keep the data, and only then the flag."""
+    remedies = report.bounded(list(dict.fromkeys(loss.remedy for loss in losses if loss.blocks)))
+    return "; ".join([*remedies, f"or, to give this data up, {use_of_flag}"])
 
 
 def enforce(
@@ -40,15 +56,21 @@ def enforce(
         if not allows_downtime:
             hint = f"{outcome}; try again, or continue without this check: {command} {FLAG}{cost}"
             raise WorkloadsAtRisk(problems, hint=hint)
-    losses = [
-        f"data is lost: {report.describe_loss(loss)}" for loss in effects.data if loss.type != "emptyDir"
-    ]
     for line in (
         *problems,
-        *report.bounded(losses),
+        *describe_data(effects.data),
         *report.bounded([report.clip(note) for note in effects.notes]),
     ):
         warn(f"warning: {line}")
+
+
+def describe_data(losses: Sequence[model.DataLoss]) -> list[str]:
+    """Return a line for each volume that is lost or left behind."""
+    lines = []
+    for loss in (loss for loss in losses if loss.type != "emptyDir"):
+        outcome = "left behind" if report.is_left_behind(loss) else "lost"
+        lines.append(f"data is {outcome}: {report.describe_loss(loss)}")
+    return report.bounded(lines)
 
 
 def is_held_by_pdb(effects: model.Effects) -> bool:
@@ -65,18 +87,11 @@ def advice(effects: model.Effects, use_of_flag: str) -> str:
 
 
 def data_warning(effects: model.Effects) -> str:
-    """Return what has to follow every suggestion of the flag: the volumes that are lost with it, if any."""
-    deleted = {loss.owner for loss in effects.data if loss.type in ("local", "pvc")}
-    left = {loss.owner for loss in effects.data if loss.type == "hostPath"}
-    parts = [
-        f"{verb} {report.clip(workloads.list_names(owners))}"
-        for verb, owners in (
-            ("deletes the volume and data of", deleted),
-            ("abandons the hostPath data of", left),
-        )
-        if owners
-    ]
-    return f" (that {', and '.join(parts)})" if parts else ""
+    """Return what has to follow every suggestion of the flag: the directories that stay behind, if any."""
+    owners = {loss.owner for loss in effects.data if loss.type == "hostPath"}
+    return (
+        f" (that abandons the hostPath data of {report.clip(workloads.list_names(owners))})" if owners else ""
+    )
 
 
 def taint_advice(blockers: Sequence[model.WorkloadEffect]) -> str:

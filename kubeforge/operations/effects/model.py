@@ -35,7 +35,11 @@ class Disruption(msgspec.Struct, kw_only=True):
     """The parts of a change that concern pods. The values of the mappings say why."""
 
     removed: dict[str, str] = {}
-    """Nodes that lose their pods and local volumes."""
+    """Nodes that lose their pods."""
+    returning: set[str] = set()
+    """Those of them that join again with their volumes."""
+    moves_volumes: bool = False
+    """Whether the volumes of node-storage are moved off them first."""
     drained: dict[str, str] = {}
     rebooted: dict[str, str] = {}
     """Nodes whose containers restart in place."""
@@ -96,12 +100,22 @@ class WorkloadEffect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DataLoss(msgspec.Struct, frozen=True, kw_only=True):
-    """A volume whose data is deleted or left behind. `owner` is its PVC or PV, or else its workload."""
+    """Data that is destroyed or left behind. `owner` is its PVC or PV, or else its workload or machine.
 
-    type: Literal["local", "pvc", "hostPath", "emptyDir", "ephemeral"]
+    Destroying the only copy `blocks` a run. Such a loss has a `remedy`, which says how to keep the data.
+    """
+
+    type: Literal[
+        "local", "pvc", "snapshot", "directory", "backup", "unknown", "hostPath", "emptyDir", "ephemeral"
+    ]
     owner: Ref
     volume: str
     cause: str
+    remedy: str = ""
+
+    @property
+    def blocks(self) -> bool:
+        return bool(self.remedy)
 
 
 class Effects(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,6 +132,10 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def needs_consent(self) -> bool:
         return bool(self.blockers or self.failure)
+
+    @property
+    def loses_data(self) -> bool:
+        return any(loss.blocks for loss in self.data)
 
     @property
     def blockers(self) -> tuple[WorkloadEffect, ...]:

@@ -158,6 +158,21 @@ def obstacles(pod: Object, node: Object, volumes: Iterable[Object] = ()) -> Iter
         yield "is cordoned"
 
 
+def is_only_on(volume: Object, name: str) -> bool:
+    """Return whether a PV is tied to this node. Drivers such as TopoLVM have their own label for its name."""
+    terms = ((volume["spec"].get("nodeAffinity") or {}).get("required") or {}).get("nodeSelectorTerms") or ()
+    return local_node_of(volume) == name or (
+        bool(terms)
+        and all(
+            any(
+                item["operator"] == "In" and item.get("values") == [name]
+                for item in (*(term.get("matchExpressions") or ()), *(term.get("matchFields") or ()))
+            )
+            for term in terms
+        )
+    )
+
+
 def local_node_of(volume: Object) -> str:
     """Return the only node that can use a PV, or an empty string."""
     if name := meta.labels_of(volume).get(node_storage.NODE_LABEL):

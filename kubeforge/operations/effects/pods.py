@@ -222,7 +222,7 @@ class Forecast:
     def _local_volume_obstacle(self, pod: Object) -> str:
         for claim, volume in requirements.bound_volumes(pod, self._cluster).items():
             name = nodes.local_node_of(volume)
-            if name in self._disruption.removed:
+            if name in self._disruption.removed and name not in self._disruption.returning:
                 return f"its local volume {claim} is on {name}, which is removed"
             if name in self._future and (obstacle := next(nodes.obstacles(pod, self._future[name]), "")):
                 return f"its local volume {claim} is on {name}, which then {obstacle}"

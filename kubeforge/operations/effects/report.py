@@ -28,11 +28,14 @@ _LABEL_WIDTH = 12
 
 def lines(effects: model.Effects, *, lacks_volumes: bool = False) -> list[str]:
     """Return the rows that `plan` prints below the title."""
-    result = [] if effects.is_known else _rows("not known", ["the API did not respond"])
+    result = _rows("data lost", [describe_loss(loss) for loss in effects.data if loss.blocks])
+    result += [] if effects.is_known else _rows("not known", ["the API did not respond"])
     result += _rows("not known", [clip(effects.failure)] if effects.failure else [])
     for outcome, label in _LABELS.items():
         if outcome == "deleted":
-            result += _rows("data lost", [describe_loss(loss) for loss in effects.data])
+            others = [loss for loss in effects.data if not loss.blocks]
+            result += _rows("left behind", [describe_loss(loss) for loss in others if is_left_behind(loss)])
+            result += _rows("data lost", [describe_loss(loss) for loss in others if not is_left_behind(loss)])
         matching = (effect for effect in effects.workloads if effect.outcome == outcome)
         result += _rows(label, ["\n".join(_describe(effect)) for effect in matching])
     if not result:
@@ -57,8 +60,14 @@ def describe(effect: model.WorkloadEffect) -> str:
     return clip(f"{effect.workload}: {_count(effect)} {verb} ({effect.cause}): ") + clip(effect.reason)
 
 
+def is_left_behind(loss: model.DataLoss) -> bool:
+    """Return whether files stay on a machine that leaves."""
+    return loss.type in ("local", "backup", "unknown") and not loss.blocks
+
+
 def describe_loss(loss: model.DataLoss) -> str:
-    volume = loss.volume if loss.type in ("local", "pvc") else f"{loss.type} {loss.volume}"
+    is_named_by_type = loss.type in ("hostPath", "emptyDir", "ephemeral")
+    volume = f"{loss.type} {loss.volume}" if is_named_by_type else loss.volume
     return clip(f"{loss.owner}, {volume}: {loss.cause}")
 
 
@@ -88,6 +97,7 @@ def document(effects: model.Effects) -> dict[str, Any]:
         "known": effects.is_known,
         "failure": clip(effects.failure),
         "blocks": effects.needs_consent,
+        "loses_data": effects.loses_data,
         "workloads": [
             _ref(effect.workload)
             | {
@@ -103,7 +113,13 @@ def document(effects: model.Effects) -> dict[str, Any]:
             for effect in effects.workloads[:MOST_ENTRIES]
         ],
         "data_lost": [
-            _ref(loss.owner) | {"type": loss.type, "volume": clip(loss.volume), "cause": clip(loss.cause)}
+            _ref(loss.owner)
+            | {
+                "type": loss.type,
+                "volume": clip(loss.volume),
+                "cause": clip(loss.cause),
+                "blocks": loss.blocks,
+            }
             for loss in effects.data[:MOST_ENTRIES]
         ],
         "notes": [clip(note) for note in effects.notes[:MOST_ENTRIES]],

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import datetime
+from collections.abc import Collection
 
 import msgspec
 
 from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from control_plane.lib.volume_copies import records
 from kubeforge.operations.effects.model import Ref
 from kubeforge.operations.migration import webhooks
 from kubeforge.stages.builtin_objects import recovery, workloads
@@ -58,6 +60,13 @@ class Snapshot(msgspec.Struct, frozen=True):
 
     def is_serving(self, pod: Object) -> bool:
         return workloads.is_ready(pod) and self.has_ready_node(pod)
+
+
+def detach_volumes(cluster: Snapshot, nodes: Collection[str]) -> None:
+    """Let any node have the volumes that node-storage has on `nodes`, as they are about to be moved."""
+    for volume in cluster.all("PersistentVolume"):
+        if records.node_of(volume) in nodes:
+            volume["metadata"]["labels"], volume["spec"]["nodeAffinity"] = {}, None
 
 
 async def read(api: rest.Client) -> Snapshot:

@@ -13,9 +13,11 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
+from kubeforge.operations.destruction import losses
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.membership import credentials, etcd, quorum_check, removal_plan
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import drain, local_volume_cleanup
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
@@ -23,7 +25,6 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import identity, journal, revocations
 from kubeforge.state import local as states
 
-RESET = "playbooks/reset.yml"
 Progress = Callable[[str, str], None]
 
 
@@ -66,6 +67,27 @@ def find_members(
     return tuple(current_members[name] for name in dict.fromkeys(names))
 
 
+def require_remaining_datastore(state: states.ClusterState, to_remove: Sequence[members.Member]) -> None:
+    """Raise errors.VerifyError if no machine with the cluster's data would remain."""
+    holders = {member.name for member in removal_plan.datastore_members(members.read(state))}
+    if holders and holders <= {member.name for member in to_remove}:
+        raise errors.VerifyError(
+            f"removing {', '.join(sorted(holders))} would lose all of the cluster's data",
+            hint="to delete the whole cluster, run: kubeforge down",
+        )
+
+
+def require_quorum(
+    inventory: model.Inventory, state: states.ClusterState, to_remove: Sequence[members.Member]
+) -> None:
+    """Raise errors.VerifyError if not even the first of these machines can leave etcd."""
+    require_remaining_datastore(state, to_remove)
+    if voters := [member for member in to_remove if "etcd" in member.roles]:
+        with _connect_to_remaining_member(inventory, state, to_remove) as (client, machine):
+            first = quorum_check.sort_unhealthy_first(voters, etcd.list_members(client, machine))[0]
+            etcd.check(client, machine, first.name)
+
+
 def remove_machines(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -73,6 +95,7 @@ def remove_machines(
     progress: Progress,
     *,
     force: bool = False,
+    allows_data_loss: bool = False,
     rejoining: Collection[str] = (),
     timeout: float = drain.TIMEOUT_SECONDS,
     after_drain: Callable[[], None] = lambda: None,
@@ -83,16 +106,11 @@ def remove_machines(
     are deleted, unless they are `rejoining`. `after_drain` is the last chance to save their data.
 
     Raises: errors.VerifyError if etcd would lose quorum, pods are not evicted within `timeout` seconds, or
-    the API does not record the revocation.
+    the API does not record the revocation; data_loss.Refused.
     """
     if to_remove and state.command != "restore":  # That has decided whether it can wait.
         journal.require_allowed(state, journal.MACHINE_REMOVAL)
-    holders = {member.name for member in removal_plan.datastore_members(members.read(state))}
-    if holders and holders <= {member.name for member in to_remove}:
-        raise errors.VerifyError(
-            f"removing {', '.join(sorted(holders))} would lose all of the cluster's data",
-            hint="to delete the whole cluster, run: kubeforge down",
-        )
+    require_remaining_datastore(state, to_remove)
     controllers = [
         member for member in to_remove if "control_plane" in member.roles or "etcd" in member.roles
     ]
@@ -127,18 +145,25 @@ def remove_machines(
                     nodes_return=set(names) <= set(rejoining),
                 )
             after_drain()
-            # The drain needs the kubelets. Nothing has been destroyed yet.
-            warnings += credentials.revoke(inventory, state, names, force=force)
+            if force:  # The machine may be compromised, so this waits for no consent.
+                warnings += credentials.revoke(inventory, state, names, force=True)
+            departures = [
+                losses.departure_of(inventory, item, rejoins=item.name in rejoining) for item in group
+            ]
+            clearance = destruction.clear(
+                inventory, state, departures, progress, allows_data_loss=allows_data_loss
+            )
+            warnings += clearance.warnings
+            if not force:  # The drain needs the kubelets, and so would a move of volumes after a refusal.
+                warnings += credentials.revoke(inventory, state, names)
             if voter_connection:
                 progress(member.name, "leaving etcd")
                 etcd.remove(*voter_connection, member.name)
-        provisioned_names = [member.name for member in group if not member.own]
-        deleted_names = [name for name in provisioned_names if provider and name not in rejoining]
-        wiped_members = [member for member in group if member.name not in deleted_names]
-        warnings += _reset_machines(inventory, state, wiped_members, progress, force=force)
-        if provider and deleted_names:
-            provider.delete_machines(progress, deleted_names)
-        warnings += local_volume_cleanup.delete_local_volumes(state, names)
+        wiped = [item for item, fate in zip(group, departures, strict=True) if not fate.loses_disks]
+        warnings += _reset_machines(inventory, state, wiped, clearance, progress, force=force)
+        if provider:
+            destruction.delete(provider, clearance, progress)
+        warnings += destruction.delete_volume_objects(state, clearance)
         drain.delete_nodes(state, names)
         members.remove_members(state, names)
     journal.record_removal(state, members.read(state).keys() & journal.removing(state))
@@ -183,6 +208,7 @@ def _reset_machines(
     inventory: model.Inventory,
     state: states.ClusterState,
     to_remove: Sequence[members.Member],
+    clearance: destruction.Clearance,
     progress: Progress,
     *,
     force: bool,
@@ -224,19 +250,10 @@ def _reset_machines(
     names = {machine.name for machine in machines}
     all_machines = (*(machine for machine in inventory.machines if machine.name not in names), *machines)
     full_inventory = msgspec.structs.replace(inventory, machines=all_machines)
-    arguments = ("--limit", ",".join(sorted(names)), "--skip-tags", "save")
     try:
         # The machines have named their roles themselves, so only this run may see them.
         with converge.temporary_inventory(full_inventory, state) as file:
-            converge.play(
-                full_inventory,
-                state,
-                progress,
-                playbook=RESET,
-                log_name="reset",
-                arguments=arguments,
-                inventory_file=file,
-            )
+            destruction.reset(full_inventory, state, clearance, sorted(names), progress, file)
     except errors.ConvergeError as error:
         if not force:
             raise

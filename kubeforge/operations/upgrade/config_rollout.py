@@ -257,9 +257,9 @@ class _Rollout:
         nodes_to_drain = [name for name in units if DRAIN in units[name] or name in self._drains]
         if nodes_to_drain and self._inventory.settings.upgrade.drain == "never":
             raise errors.ConvergeError(
-                f"pods on {', '.join(nodes_to_drain)} have exclusive CPUs or pinned memory, so the new "
-                "CPU or memory manager settings need a drain, but `upgrade.drain` is never",
-                hint="remove that setting, or stop those pods and run the command again",
+                f"{', '.join(nodes_to_drain)} must be drained for another container runtime, or for new "
+                "settings of exclusive CPUs or pinned memory, but `upgrade.drain` is never",
+                hint="remove that setting, or stop the pods with exclusive CPUs or pinned memory",
             )
         self.check_drain([name for name in nodes_to_drain if name not in self._drains])
         planned_waves, at_once = plan_waves(self._inventory, units, self._setting_switch), 1

@@ -30,6 +30,10 @@ def _path(state: states.ClusterState) -> Path:
     return state.journal_dir / "lasting-change.json"
 
 
+def forget(state: states.ClusterState) -> None:
+    journal.write_record(_path(state), None)
+
+
 def record(
     inventory: model.Inventory,
     state: states.ClusterState,

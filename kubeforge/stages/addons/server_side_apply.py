@@ -37,6 +37,8 @@ _TRANSIENT_MESSAGES = ("being terminated", "failed calling webhook")
 _SCHEMA_MISMATCH = re.compile(r"^failed to create typed patch object \(.*?\): (?:(\.\S+): )?(.*)$", re.DOTALL)
 """The 500 response to an object that does not match its schema."""
 BRIEF_RETRY_SECONDS = 10.0
+_MAX_ORDINALS = 10_000
+"""A tenant who can scale the StatefulSet could ask for billions."""
 _MAX_CONCURRENCY = 8
 T = TypeVar("T")
 R = TypeVar("R")
@@ -49,6 +51,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     key: objects.Key
     diff: str = ""
     replaces_pods: bool = False
+    deleted_claims: tuple[str, ...] = ()
 
 
 async def map_concurrently(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
@@ -119,7 +122,26 @@ async def apply(
         return None
     diff = objects.redacted_diff(old_obj, new_obj) if dry_run else ""
     replaces_pods = key.group == "apps" and _rolled_out_template(old_obj) != _rolled_out_template(new_obj)
-    return Change(action="update", key=key, diff=diff, replaces_pods=replaces_pods)
+    claims = _claims_scaled_away(old_obj, new_obj) if (key.group, key.kind) == ("apps", "StatefulSet") else ()
+    return Change(action="update", key=key, diff=diff, replaces_pods=replaces_pods, deleted_claims=claims)
+
+
+def _claims_scaled_away(old: Object, new: Object) -> tuple[str, ...]:
+    """Return the PVCs that a StatefulSet with `whenScaled: Delete` deletes with the pods that it drops."""
+
+    def ordinals(spec: Object) -> range:
+        start = (spec.get("ordinals") or {}).get("start", 0)
+        return range(start, start + min(spec["replicas"], _MAX_ORDINALS))
+
+    if (new["spec"].get("persistentVolumeClaimRetentionPolicy") or {}).get("whenScaled") != "Delete":
+        return ()
+    remaining = ordinals(new["spec"])
+    return tuple(
+        f"{template['metadata'].get('name')}-{new['metadata']['name']}-{ordinal}"
+        for template in new["spec"].get("volumeClaimTemplates") or ()
+        for ordinal in ordinals(old["spec"])
+        if ordinal not in remaining
+    )
 
 
 def _rolled_out_template(workload: Object) -> Object | None:

@@ -12,15 +12,21 @@ from control_plane.api.resources import PERSISTENT_VOLUMES, GroupVersionResource
 from control_plane.client import rest
 from control_plane.lib.volume_copies import records
 from kubeforge import api_session
+from kubeforge.stages.builtin_objects import volume_losses
 from kubeforge.state import local as states
 
 
-def delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> tuple[str, ...]:
-    """Delete the local volumes of the nodes `names`, and return notes about the affected PVCs."""
+def delete_local_volumes(
+    state: states.ClusterState, names: Sequence[str], *, keeps_retained: bool = False
+) -> tuple[str, ...]:
+    """Delete the local volumes of the nodes `names`, and return notes about the affected PVCs.
+
+    A PV that is kept, because its directory has stayed, works again when its machine joins again.
+    """
     if not names or not state.super_admin_kubeconfig.exists():
         return ()
     try:
-        return tuple(api_session.run(state, lambda api: _delete_local_volumes(api, names)))
+        return tuple(api_session.run(state, lambda api: _delete_local_volumes(api, names, keeps_retained)))
     except api_session.ApiError as error:
         return (
             (
@@ -30,11 +36,12 @@ def delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> tu
         )
 
 
-async def _delete_local_volumes(api: rest.Client, names: Sequence[str]) -> list[str]:
-    return [message for name in names if (message := await delete_node_volumes(api, name))]
+async def _delete_local_volumes(api: rest.Client, names: Sequence[str], keeps_retained: bool) -> list[str]:
+    notes = [await delete_node_volumes(api, name, keeps_retained=keeps_retained) for name in names]
+    return list(filter(None, notes))
 
 
-async def delete_node_volumes(api: rest.Client, name: str) -> str:
+async def delete_node_volumes(api: rest.Client, name: str, *, keeps_retained: bool = False) -> str:
     """Delete a node's volume and snapshot objects. A bound volume remains until its PVC is deleted.
 
     Raises: rest.Unavailable, api_errors.StatusError.
@@ -42,7 +49,8 @@ async def delete_node_volumes(api: rest.Client, name: str) -> str:
     volumes = (await api.list(PERSISTENT_VOLUMES, label_selector=f"{node_storage.NODE_LABEL}={name}")).items
     for volume in volumes:
         # Delete first, because a driver that still runs would restore the finalizer on a live volume.
-        await api.delete(PERSISTENT_VOLUMES, name_of(volume))
+        if not (keeps_retained and volume_losses.retained_directory(volume)):
+            await api.delete(PERSISTENT_VOLUMES, name_of(volume))
         await _remove_finalizer(api, PERSISTENT_VOLUMES, name_of(volume), node_storage.FINALIZER)
     for content in await _list_snapshot_contents(api, name):
         await api.delete(SNAPSHOT_CONTENTS, name_of(content))

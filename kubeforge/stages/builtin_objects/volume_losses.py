@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
@@ -18,16 +19,28 @@ TIMEOUT = 10.0
 
 
 class Volume(msgspec.Struct, frozen=True, order=True):
-    """A PersistentVolume. `node` is the machine whose disk holds it, or "" for external storage."""
+    """A PersistentVolume. `node` is the machine whose disk holds it, or "" for external storage.
+
+    `retained` is the name of its directory, if that stays on a machine that is only uninstalled.
+    """
 
     node: str
     title: str
     name: str
-    copied_at: str = ""
+    retained: str = ""
 
 
 class VolumeListError(Exception):
     """The API server could not list the volumes."""
+
+
+def retained_directory(volume: Object) -> str:
+    """Return the directory of a local volume whose reclaim policy is Retain, or an empty string."""
+    if volume["spec"].get("persistentVolumeReclaimPolicy") != "Retain" or not records.node_of(volume):
+        return ""
+    # A node writes its own PVs, and this name goes into a playbook.
+    handle: str = volume["spec"]["csi"]["volumeHandle"]
+    return handle if re.fullmatch(records.VOLUME_PATTERN, handle) else ""
 
 
 def volumes_at_risk(
@@ -47,9 +60,9 @@ def volumes_at_risk(
         if is_deleted if nodes is None else node in nodes:
             claim, size = spec.get("claimRef"), spec["capacity"]["storage"]
             title = f"PVC {claim['namespace']}/{claim['name']}" if claim else f"PV {name_of(volume)}"
-            copy = records.last_copy_of(volume)
-            copied_at = f"{copy.time:%Y-%m-%d %H:%M} UTC" if copy else ""
-            at_risk_volumes.append(Volume(node, f"{title} ({size})", name_of(volume), copied_at))
+            at_risk_volumes.append(
+                Volume(node, f"{title} ({size})", name_of(volume), retained_directory(volume))
+            )
     return sorted(at_risk_volumes)
 
 
@@ -65,19 +78,17 @@ def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bo
     return volumes_at_risk(volumes.items, nodes, cloud=cloud)
 
 
-def data_loss_warnings(
-    state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False
-) -> Iterator[str]:
-    """Return the lines that come before a confirmation prompt."""
+def data_loss_warnings(state: states.ClusterState, *, cloud: bool, kept: Collection[str]) -> Iterator[str]:
+    """Return the lines that come before the confirmation prompt of `down`, which leaves the `Retain`
+    volumes of the machines in `kept`."""
     try:
-        volumes = find(state, nodes, cloud=cloud)
+        volumes = [
+            item for item in find(state, None, cloud=cloud) if not (item.retained and item.node in kept)
+        ]
     except VolumeListError as error:
         yield f"Volumes on the machines' disks will be deleted. The API server could not list them: {error}"
         return
     if volumes:
         yield "The data of these volumes will be lost:"
     for volume in volumes:
-        copy = f", last backed up {volume.copied_at}" if volume.copied_at else ""
-        yield f"  {volume.title}{f' on {volume.node}' if volume.node else ''}{copy}"
-    if nodes and any(volume.copied_at for volume in volumes):
-        yield "To keep them, first run: kubeforge volumes move --node NODE, or volumes restore if it is lost"
+        yield f"  {volume.title}{f' on {volume.node}' if volume.node else ''}"

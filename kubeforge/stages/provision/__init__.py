@@ -6,7 +6,7 @@ from kubeforge.config import providers
 from kubeforge.stages.provision import interface
 
 
-def provider_for(settings: interface.ProvisionSettings) -> interface.Provider | None:
+def provider_for(settings: interface.ProvisionSettings) -> interface.Destroyer | None:  # noqa: TID251
     """Return the configured provider, or None for existing machines.
 
     Raises: interface.ProvisionError for a provider that is unknown.

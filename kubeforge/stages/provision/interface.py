@@ -5,7 +5,7 @@ by name. Bare metal needs none. Every provider keeps these invariants:
 
 - `ensure` is idempotent. It leaves matching machines alone, starts stopped ones, creates missing ones, and
   returns once all accept SSH. Only `retire` deletes machines, after they are drained and replaced.
-- `ensure` never recreates a machine or disk without proof that it has held no data.
+- `preview` names each machine that `ensure` would recreate, with the action `replace`.
 - `destroy` removes everything that `ensure` created, even partially, and succeeds if nothing exists.
 - All calls block.
 """
@@ -85,14 +85,7 @@ class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Provider(Protocol):
-    """Creates and deletes machines. The module's docstring lists its invariants."""
-
-    def ensure(self, specs: Sequence[MachineSpec], progress: Progress) -> tuple[Machine, ...]:
-        """Create or start the machines, wait until they are reachable, and return them in order.
-
-        Raises: ProvisionError.
-        """
-        ...
+    """What any code may ask of a provider. The module's docstring lists its invariants."""
 
     def exists(self) -> bool:
         """Return whether any machine of this cluster exists, running or not."""
@@ -109,6 +102,25 @@ class Provider(Protocol):
         """
         ...
 
+    def power_off(self, name: str) -> None:
+        """Cut the machine's power: no shutdown, disks stay."""
+        ...
+
+    def power_on(self, name: str) -> None:
+        """Start a stopped machine and wait until it answers over SSH; a running one is left alone."""
+        ...
+
+
+class Destroyer(Provider, Protocol):
+    """The calls that can destroy a disk. Only `operations.destruction` makes them."""
+
+    def ensure(self, specs: Sequence[MachineSpec], progress: Progress) -> tuple[Machine, ...]:
+        """Create or start the machines, wait until they are reachable, and return them in order.
+
+        Raises: ProvisionError.
+        """
+        ...
+
     def delete_machines(self, progress: Progress, names: Sequence[str] = ()) -> None:
         """Delete the `leaving` machines, or `names` if the inventory lists machines. There may be none.
 
@@ -118,14 +130,6 @@ class Provider(Protocol):
 
     def destroy(self, progress: Progress) -> None:
         """Remove the cluster's machines, network and files, if they exist."""
-        ...
-
-    def power_off(self, name: str) -> None:
-        """Cut the machine's power: no shutdown, disks stay."""
-        ...
-
-    def power_on(self, name: str) -> None:
-        """Start a stopped machine and wait until it answers over SSH; a running one is left alone."""
         ...
 
 

@@ -27,6 +27,10 @@ def _path(state: states.ClusterState) -> Path:
     return state.journal_dir / "failed-verification.json"
 
 
+def forget(state: states.ClusterState) -> None:
+    journal.write_record(_path(state), None)
+
+
 def _read(state: states.ClusterState) -> Record | None:
     with contextlib.suppress(errors.StateError):
         return journal.read_record(_path(state), Record)

@@ -8,14 +8,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import data_loss, errors
 from kubeforge.config import network_plugins
 from kubeforge.inventory import clouds, members
 from kubeforge.inventory.model import Inventory
 from kubeforge.operations.backup import lost_datastore
+from kubeforge.operations.destruction import losses
 from kubeforge.operations.effects import changes as disruptions
 from kubeforge.operations.effects import guard
-from kubeforge.operations.effects.model import Disruption, Effects
+from kubeforge.operations.effects.model import DataLoss, Disruption, Effects
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.migration import kinds
 from kubeforge.operations.upgrade import feature_removal, kubernetes_version, upgrade
@@ -75,15 +76,19 @@ def decide(wanted: Inventory, observed: Observed, request: Request) -> Plan:
         refusals=tuple(refusals),
         warnings=tuple(_warnings(observed)),
         membership=membership,
+        departures=_departures(observed, membership, request),
         upgrade=pending_upgrade,
         migration=tuple(observed.migration),
         disruption=_disruption(wanted, observed, membership, pending_upgrade, request),
     )
 
 
-def decide_removal(inventory: Inventory, leaving: Sequence[members.Member], *, force: bool) -> Plan:
+def decide_removal(
+    inventory: Inventory, leaving: Sequence[members.Member], *, force: bool, moves_volumes: bool = False
+) -> Plan:
     """Return the plan of `remove`, which applies nothing else. With `force`, pods may be harmed."""
     names, refusals, disruption = [member.name for member in leaving], [], Disruption()
+    disruption.moves_volumes = moves_volumes
     cloud_names = [member.name for member in leaving if not member.own]
     if cloud_names and clouds.is_cloud_provider(inventory.settings):
         problem = "cloud machines are defined by the cloud settings and cannot be removed by name"
@@ -95,14 +100,21 @@ def decide_removal(inventory: Inventory, leaving: Sequence[members.Member], *, f
         steps=("remove",),
         refusals=tuple(refusals),
         membership=Membership(first=tuple(leaving)),
+        departures=tuple(losses.departure_of(inventory, member, rejoins=False) for member in leaving),
         disruption=disruption,
     )
 
 
-def with_effects(plan: Plan, effects: Effects, command: str = "") -> Plan:
-    """Add the effect on workloads, and refuse to harm one. `command` is what the user runs to accept that."""
+def with_effects(
+    plan: Plan, effects: Effects, command: str = "", of_departures: Sequence[DataLoss] = ()
+) -> Plan:
+    """Add the effects, and refuse to lose data or harm a workload. The user accepts that with `command`."""
     command = command or f"kubeforge up {RESTART_FLAG if plan.migration else ''}".strip()
-    refusals = list(plan.refusals)
+    data = sorted((*of_departures, *effects.data), key=lambda loss: not loss.blocks)
+    effects, refusals = msgspec.structs.replace(effects, data=tuple(data)), list(plan.refusals)
+    with consent.collecting(refusals, unless="data_loss"):
+        flags = f"{data_loss.FLAG} {guard.FLAG}" if effects.needs_consent else data_loss.FLAG
+        guard.refuse_losses(data, f"run: {command} {flags}")
     with consent.collecting(refusals, unless="downtime"):
         guard.enforce(effects, lambda warning: None, allows_downtime=False, command=command)
     return msgspec.structs.replace(plan, effects=effects, refusals=tuple(refusals))
@@ -132,6 +144,21 @@ def _membership(observed: Observed, request: Request) -> Membership:
     )
 
 
+def _departures(observed: Observed, membership: Membership, request: Request) -> tuple[losses.Departure, ...]:
+    """A run that stops before a machine would go does not need the consent to that."""
+    inventory, found = observed.inventory, dict[str, losses.Departure]()
+    is_complete = "remove_replaced" in request.stages
+    for name in (*request.leaving, *observed.outdated) if is_complete else ():
+        found[name] = losses.Departure(name, "deleted")
+    first = membership.first if "remove_machines" in request.stages else ()
+    for member in (*first, *(membership.last if is_complete else ())):
+        rejoins = inventory.find_machine(member.name) is not None
+        found[member.name] = losses.departure_of(inventory, member, rejoins=rejoins)
+    for name in membership.replaced:
+        found[name] = losses.Departure(name, "replaced")
+    return tuple(found.values())
+
+
 def _describe_removal(member: members.Member, inventory: Inventory) -> str:
     return f"{member.name} {removal_plan.describe_removal(member, inventory)}"
 
@@ -152,7 +179,7 @@ def _removal_question(observed: Observed, membership: Membership, request: Reque
         lines.setdefault(member.name, _describe_removal(member, observed.inventory))
     if lines and request.scope.limit is None and not _removal_problems(observed, membership):
         error = errors.UnconfirmedChange(
-            [*lines.values(), *observed.volumes_at_risk],
+            list(lines.values()),
             hint="confirm with --yes, or revert the change to the inventory",
         )
         yield Refusal(error, "removals", frozenset(lines))
@@ -163,7 +190,7 @@ def _risk_question(observed: Observed, membership: Membership) -> Iterator[Refus
     lines = [_describe_removal(membership.current[name], observed.inventory) for name in replaced]
     if replaced or risks:
         error = errors.UnconfirmedChange(
-            [*lines, *(observed.volumes_at_risk if replaced else ()), *risks],
+            [*lines, *risks],
             hint="confirm these risks with: kubeforge up --yes",
         )
         yield Refusal(error, "risks", frozenset((*lines, *risks)))
@@ -280,6 +307,8 @@ def _disruption(
         return Disruption()
     leaving = (*(member.name for member in membership.departing), *membership.replaced, *request.leaving)
     disruptions.add_removals(disruption, leaving)
+    departures = _departures(observed, membership, request)
+    disruption.returning = {departure.name for departure in departures if departure.fate == "rejoins"}
     disruptions.add_machines(disruption, observed.facts)
     disruptions.add_upgrades(disruption, inventory, pending, observed.software.switch)
     if request.packages and inventory.settings.upgrade.drain == "always":

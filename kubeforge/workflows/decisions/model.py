@@ -8,6 +8,7 @@ import msgspec
 
 from kubeforge.inventory.members import Member
 from kubeforge.inventory.model import Inventory
+from kubeforge.operations.destruction.losses import Departure
 from kubeforge.operations.effects.model import Disruption, Effects
 from kubeforge.operations.migration.schedule import ScheduledStep
 from kubeforge.operations.upgrade.upgrade import Upgrade
@@ -70,7 +71,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """What a command does, unless one of the `refusals` remains after the user's consent.
 
     `steps` are the stages that apply `inventory`, and then those of a `migration`. `disruption` is what they
-    mean for pods, and `effects` what that does to workloads. `machines` and `cluster` describe the changes.
+    mean for pods, `departures` what they mean for the data on machines, and `effects` what both do.
+    `machines` and `cluster` describe the changes.
     `left_out` names the machines outside `--limit` that have changes too. `warnings` are about what is
     already wrong, and are not changes.
     """
@@ -82,6 +84,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     refusals: tuple[Refusal, ...] = ()
     warnings: tuple[str, ...] = ()
     membership: Membership = msgspec.field(default_factory=Membership)
+    departures: tuple[Departure, ...] = ()
     upgrade: Upgrade | None = None
     migration: tuple[ScheduledStep, ...] = ()
     disruption: Disruption = msgspec.field(default_factory=Disruption)

@@ -23,7 +23,7 @@ from kubeforge.operations.migration import interface, kinds, record, schedule
 from kubeforge.operations.upgrade import feature_removal, gateway_ports, software, upgrade
 from kubeforge.stages.addons import sources, webhook_cleanup
 from kubeforge.stages.addons import stage as addons
-from kubeforge.stages.builtin_objects import drain, volume_losses
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.bundle import release
 from kubeforge.stages.converge import backups, firewall, selection
 from kubeforge.stages.pki import stage as pki
@@ -84,7 +84,6 @@ class Observed(msgspec.Struct, kw_only=True):
     migration_risks: list[str] = []
     software: software.Changes = software.Changes()
     nodes: frozenset[str] = frozenset()
-    volumes_at_risk: tuple[str, ...] = ()
     pending: Disruption = msgspec.field(default_factory=Disruption)
     webhooks: tuple[webhook_cleanup.Webhook, ...] = ()
     may_have_addons: bool = False
@@ -309,9 +308,7 @@ def _has_failing_control_plane(observed: Observed) -> bool:
 def _observe_departures(observed: Observed, state: states.ClusterState) -> None:
     replaced = observed.recognized.replaced - observed.recognized.lost
     removals = removal_plan.find_removals(observed.inventory, observed.remaining_members, replaced)
-    if names := {*observed.outdated, *(member.name for member in removals.all_members)}:
-        observed.nodes = frozenset(drain.list_node_members(state) if removals.gone else ())
-        observed.volumes_at_risk = tuple(volume_losses.data_loss_warnings(state, names))
+    observed.nodes = frozenset(drain.list_node_members(state) if removals.gone else ())
 
 
 def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:

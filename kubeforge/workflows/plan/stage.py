@@ -23,7 +23,8 @@ from kubeforge.config import network_plugins
 from kubeforge.inventory import clouds, connection, members
 from kubeforge.inventory import model as inventories
 from kubeforge.inventory.features import network as network_features
-from kubeforge.operations.effects import assessment
+from kubeforge.operations.destruction import losses
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.effects import changes as disruptions
 from kubeforge.operations.effects.model import Disruption
 from kubeforge.operations.images import stage as images
@@ -130,6 +131,7 @@ def run(
             plan.disruption.notes.append("the other machines' changes are checked once all machines exist")
     is_new_cluster, disruption = len(provided.missing) == len(inventory.machines), plan.disruption
     disruptions.add_removals(disruption, provided.replaced)
+    plan = msgspec.structs.replace(plan, departures=(*plan.departures, *provided.recreated))
     cluster += _plan_builtin_objects(inventory, state, disruption, is_new_cluster=is_new_cluster)
     cluster += _plan_addons(inventory, configured_addons, state, disruption, is_new_cluster=is_new_cluster)
     if packages:
@@ -140,7 +142,7 @@ def run(
     if disruption.concerns_pods:
         progress("", "checking the effect on workloads")
     return msgspec.structs.replace(
-        decision.with_effects(plan, assessment.assess(state, wanted, disruption)),
+        preparation.with_effects(plan, state, wanted),
         machines=tuple(
             model.MachinePlan(name=name, items=tuple(items))
             for name, items in items_by_machine.items()
@@ -214,6 +216,7 @@ class _Provided(msgspec.Struct, frozen=True, kw_only=True):
     missing: frozenset[str] = frozenset()
     leaving: tuple[str, ...] = ()
     replaced: frozenset[str] = frozenset()
+    recreated: tuple[losses.Departure, ...] = ()
 
 
 def _plan_provider(
@@ -235,7 +238,7 @@ def _plan_provider(
             return _Provided()
         if inventory.settings.provider == "local":
             return _plan_machines(inventory, provider, items_by_machine)
-        return _plan_provider_resources(inventory, provider, items_by_machine, cluster, context.reporter.step)
+        return _plan_provider_resources(inventory, context, provider, items_by_machine, cluster)
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
 
@@ -265,14 +268,14 @@ def _plan_machines(
 
 def _plan_provider_resources(
     inventory: inventories.Inventory,
+    context: pipeline.Context,
     provider: interface.Provider,
     items_by_machine: dict[str, list[model.Item]],
     cluster: list[model.Item],
-    progress: Progress,
 ) -> _Provided:
     """Add cloud or hypervisor changes to the plan."""
     specs = provisioning.machine_specs(inventory)
-    changes, existing = provider.preview(specs, progress), provider.describe()
+    changes, existing = provider.preview(specs, context.reporter.step), provider.describe()
     running_names = {machine.name for machine in existing if machine.running}
     missing_names = {spec.name for spec in specs} - running_names
     for change in changes:
@@ -287,6 +290,7 @@ def _plan_provider_resources(
         leaving=tuple(machine.name for machine in existing if machine.leaving),
         replaced=frozenset(change.machine for change in changes if change.action == "replace")
         & running_names,
+        recreated=tuple(destruction.recreations(inventory, context.state, changes)),
     )
 
 

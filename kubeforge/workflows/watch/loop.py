@@ -45,14 +45,15 @@ ContextFactory = Callable[
 class Action(msgspec.Struct, frozen=True, kw_only=True):
     """A reconciliation step, described by `text`. Actions with the same `key` share a backoff.
 
-    The pool sizes in `notes` are recorded and `dead` machines are removed first. `removed` lists the nodes
-    that it scales away, and `grown` the pools that it scales up.
+    The pool sizes in `notes` are recorded, `dead` machines are removed and `restarted` ones are powered off
+    first. `removed` lists the nodes that it scales away, and `grown` the pools that it scales up.
     """
 
     key: str
     text: str
     notes: dict[str, pool_sizes.PoolSize] | None = None
     dead: tuple[str, ...] = ()
+    restarted: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
     grown: tuple[str, ...] = ()
 
@@ -85,6 +86,7 @@ class Watch:
         self._autoscaler: autoscaler_client.Autoscaler | None = None
         self._down_since: dict[str, float] = {}
         self._repair_attempted_machines: set[str] = set()
+        self._restarted_machines: set[str] = set()
         self._next_run_at = {"state": 0.0}
         self._last_scale_up: float | None = None
         self._failed_pools: dict[str, str] = {}
@@ -172,6 +174,7 @@ class Watch:
         now = self._clock()
         self._down_since = repair_policy.update_down_since(observed_machines, self._down_since, now)
         self._repair_attempted_machines &= set(self._down_since)
+        self._restarted_machines &= set(self._down_since)
         replace_after = inventory.settings.watch.replace_after.total_seconds()
         repair_decision = repair_policy.find_machines_to_repair(
             observed_machines, self._down_since, now, replace_after
@@ -219,9 +222,10 @@ class Watch:
         """Choose how to repair machines that run but are unhealthy.
 
         A machine that accepts SSH is converged again before it is replaced. Unreachable ones are replaced
-        first, because `up` needs to reach all its machines.
+        first, because `up` needs to reach all its machines. One with the only copy of any data is restarted
+        once instead, and then reported.
         """
-        replaced_names, repaired_names = [], []
+        replaced_names, restarted_names, repaired_names = [], [], []
         for name in unresponsive_names:
             if name not in self._repair_attempted_machines and observations.answers(inventory, state, name):
                 repaired_names.append(name)
@@ -229,8 +233,17 @@ class Watch:
                 observed_machines, name
             ) or _unreplaceable_reason(inventory, name):
                 self._log_if_changed(f"machine {name}", f"{name} is unhealthy and is not replaced: {reason}")
-            else:
+            elif not (at_risk := observations.data_at_risk(inventory, state, name)):
                 replaced_names.append(name)
+            elif inventory.settings.is_hosted and name not in self._restarted_machines:
+                restarted_names.append(name)
+            else:
+                self._log_if_changed(f"machine {name}", f"{name} is unhealthy and is not replaced: {at_risk}")
+        if restarted_names:
+            text = (
+                f"{', '.join(restarted_names)}: unhealthy; restarting, because a replacement would lose data"
+            )
+            return Action(key="restart", text=text, restarted=tuple(restarted_names))
         if replaced_names and self._backoff_allows("replace"):
             text = f"{', '.join(replaced_names)}: unhealthy; replacing with new machines"
             if clouds.is_cloud_provider(inventory.settings):
@@ -363,8 +376,12 @@ class Watch:
             removal_guard.record_new_machines(desired_inventory, state)
             if action.dead:
                 self._remove_dead_machines(action.dead, desired_inventory, context)
+            if action.restarted and (provider := provisioning.provider(desired_inventory, state)):
+                self._restarted_machines.update(action.restarted)
+                for name in action.restarted:
+                    provider.power_off(name)  # The stages start it again.
             # A failing add-on must not make a machine change count as failed.
-            is_full_run = action.notes is None and not action.dead
+            is_full_run = action.notes is None and not (action.dead or action.restarted)
             stages = pipeline.STAGES if is_full_run else pipeline.stages_up_to("remove_replaced")
             outcome = migration.run(context, desired_inventory, self._load_inventory, stages)
             if not is_full_run:

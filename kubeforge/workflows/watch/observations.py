@@ -6,9 +6,12 @@ import datetime
 
 from control_plane.api import meta
 from control_plane.api.resources import NODES
-from kubeforge import api_session
+from kubeforge import api_session, data_loss
 from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
+from kubeforge.operations.destruction import losses
+from kubeforge.operations.destruction import machines as destruction
+from kubeforge.operations.effects import report
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.upgrade import draining as emptied
 from kubeforge.progress import SilentReporter
@@ -98,6 +101,21 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
             return True
     except ssh.Unreachable:
         return False
+
+
+def data_at_risk(inventory: model.Inventory, state: states.ClusterState, name: str) -> str:
+    """Return which data would be lost with a machine and what to do, or an empty string."""
+    verdict = destruction.assess(inventory, state, [losses.Departure(name, "deleted")])
+    if not (found := [report.clip(f"{loss.owner}, {loss.volume}") for loss in verdict.losses if loss.blocks]):
+        return ""
+    remedies = ["repair it"]
+    if inventory.settings.backup.volumes:
+        remedies.append(f"or power it off and run: kubeforge volumes restore --node {name}")
+    if clouds.is_cloud_provider(inventory.settings):
+        remedies.append("or, to give this data up, delete it in the cloud")
+    else:
+        remedies.append(f"or, to give this data up, run: kubeforge remove {name} --force {data_loss.FLAG}")
+    return f"that would destroy {'; '.join(report.bounded(found))} ({'; '.join(remedies)})"
 
 
 def membership_differences(inventory: model.Inventory, state: states.ClusterState) -> list[str]:

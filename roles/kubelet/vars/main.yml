@@ -61,6 +61,13 @@ __kubelet_stop_pods: >-
   {{ kubelet_program | dirname }}/python3 -I -m control_plane.node.kubelet.stop_pods
   {{ kubelet_container_runtime_endpoint | to_json(ensure_ascii=false) | replace('%', '%%') | replace('$', '$$') }}
   --shutdown {{ kubelet_config.shutdownGracePeriod | default('0s', true) | string | regex_replace('[^0-9a-z.]', '') }}
+# The kubelet would not see the containers of its previous runtime, and would start them a second time.
+__kubelet_leave_runtime: >-
+  /bin/sh -c 'old=$$(cat /run/kubeforge-runtime 2>/dev/null); [ "$${old:-$$1}" = "$$1" ]
+  || "$$0" -I -m control_plane.node.kubelet.leave_runtime "$$old" "$$1" && echo "$$1" >/run/kubeforge-runtime'
+  {{ kubelet_program | dirname }}/python3
+  {{ kubelet_extra_flags['container-runtime-endpoint'] | default(kubelet_config.containerRuntimeEndpoint)
+     | default(kubelet_container_runtime_endpoint) | to_json(ensure_ascii=false) | replace('%', '%%') | replace('$', '$$') }}
 __kubelet_unit:
   description: Kubernetes kubelet
   program: "{{ kubelet_upstream.program | default(kubelet_program) }}"
@@ -70,6 +77,7 @@ __kubelet_unit:
   after: [containerd.service, crio.service, cri-docker.service, docker.service]
   # The container runtime must see the kubelet's mounts. Do not add Protect* or Private* options, which create a mount namespace.
   service:
+    - "ExecStartPre={{ __kubelet_leave_runtime }}"
     # The kubelet reports readiness once it has a client certificate, so the bootstrap token is no longer needed.
     - "ExecStartPost=-{{ __kubelet_remove_token_later if kubelet_upstream else __kubelet_remove_token }}"
     - "ExecStopPost=-{{ __kubelet_stop_pods }}"

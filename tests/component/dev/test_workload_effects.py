@@ -130,12 +130,13 @@ def test_pdb_stops_a_command_unless_it_only_waits_for_pods_that_are_starting(sit
     assert refusal.value.hint == "no pod was disrupted; add replicas or relax the PDB"
 
 
-def test_refusal_says_that_the_flag_deletes_a_volume(site: Site) -> None:
+def test_pod_comes_back_if_its_volume_is_moved_or_its_node_joins_again(site: Site) -> None:
     site.deploy("db", volumes=site.local_volume(SECOND))
     site.wait_for_ready(1)
-    with pytest.raises(guard.WorkloadsAtRisk) as refusal:
-        guard.enforce(site.effects(removed={SECOND: "removed"}), print, allows_downtime=False, command="up")
-    assert f"deletes the volume and data of PersistentVolumeClaim {site.namespace}/data" in refusal.value.hint
+    removed = {SECOND: "removed"}
+    assert outcomes(site.effects(removed=removed)) == {"db": "down"}
+    assert outcomes(site.effects(removed=removed, moves_volumes=True)) == {"db": "restarts"}
+    assert outcomes(site.effects(site.inventory(), removed=removed, returning={SECOND})) == {"db": "restarts"}
 
 
 def test_new_address_pool_names_the_services_that_lose_their_address(site: Site) -> None:
@@ -157,11 +158,39 @@ def test_new_address_pool_names_the_services_that_lose_their_address(site: Site)
     assert "/moves loses the address 192.0.2.200" in moves and "gets another one" in moves
 
 
-def test_unused_local_volume_of_another_provisioner_is_lost_with_its_node(site: Site) -> None:
-    site.local_volume(SECOND)
-    site.patch(resources.PERSISTENT_VOLUMES, site.namespace, {"metadata": {"labels": None}})
-    eventually(lambda: site.items(resources.PERSISTENT_VOLUME_CLAIMS)[0]["status"]["phase"] == "Bound", "it")
-    assert [loss.volume for loss in site.effects(removed={SECOND: "removed"}).data] == [f"1Gi on {SECOND}"]
+@pytest.mark.parametrize("policy", ["whenDeleted", "whenScaled"])
+def test_addon_that_makes_a_stateful_set_delete_its_pvcs_loses_data(site: Site, policy: str) -> None:
+    size, modes = {"storage": "1Gi"}, {"accessModes": ["ReadWriteOnce"], "storageClassName": site.namespace}
+    volume = {"capacity": size, "hostPath": {"path": "/db"}, "persistentVolumeReclaimPolicy": "Delete"}
+    site.create(resources.PERSISTENT_VOLUMES, site.namespace, spec=volume | modes)
+    labels, key = {"app": "db"}, objects.Key("apps", "StatefulSet", site.namespace, "db")
+    pod = {"terminationGracePeriodSeconds": 0, "containers": [{"name": "main", "image": "db"}]}
+    spec = {
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+        "volumeClaimTemplates": [
+            {"metadata": {"name": "data"}, "spec": {"resources": {"requests": size}} | modes}
+        ],
+        "persistentVolumeClaimRetentionPolicy": {policy: "Delete"},
+    }
+
+    def apply(replicas, **options):
+        obj = {"apiVersion": "apps/v1", "kind": key.kind, "spec": spec | {"replicas": replicas}}
+        obj["metadata"] = {"name": key.name, "namespace": key.namespace}
+        return site.call(lambda api: server_side_apply.apply(api, resources.STATEFUL_SETS, obj, **options))
+
+    def lost(change):
+        changes.add_addons(disruption := Disruption(), [("db", change)])
+        return [
+            loss.owner.name for loss in site.effects(**msgspec.structs.asdict(disruption)).data if loss.blocks
+        ]
+
+    apply(1)
+    site.wait_for_ready(1)
+    assert lost(server_side_apply.Change(action="delete", key=key)) == ["data-db-0"] * (
+        policy == "whenDeleted"
+    )
+    assert lost(apply(0, dry_run=True)) == ["data-db-0"] * (policy == "whenScaled")
 
 
 def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(site: Site) -> None:

@@ -16,6 +16,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     systemd,
     undo,
 )
+from ansible_collections.kubeforge.machine.plugins.remote import files as files_program
 
 STATIC = {"cpuManagerPolicy": "static", "reservedSystemCPUs": "0"}
 PINNED = {"memoryManagerPolicy": "Static", "reservedMemory": [{"numaNode": 0, "limits": {"memory": "1Gi"}}]}
@@ -65,6 +66,28 @@ def test_plan_announces_a_drain_only_for_a_node_with_assignments(
     path.write_text(json.dumps({"policyName": "static", "entries": entries}))
     lines = kubelet_state.describe_removal([str(path)])
     assert [line.split()[0] for line in lines] == ["drain"] * drains + ["remove"]
+
+
+@pytest.mark.parametrize(
+    ("new", "drains"), [("unix:///run/crio.sock", True), ("unix:///run//old.sock", False)]
+)
+def test_another_runtime_needs_a_drain_and_leaves_the_old_endpoint_for_the_unit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new: str, drains: bool
+) -> None:
+    monkeypatch.setattr(kubelet_state, "RUNTIME_RECORD", str(record := tmp_path / "runtime"))
+    monkeypatch.setattr(files_program.health, "is_working", lambda *_: True)
+    monkeypatch.setattr(files_program, "affected_units", lambda params: ["kubelet"])
+    monkeypatch.setattr(files_program, "apply_file_changes", lambda *_: {"changed": True})
+    monkeypatch.setattr(files_program, "_repair_unit_files", lambda *_: {})
+    (tmp_path / "config.yaml").write_text("containerRuntimeEndpoint: unix:///run/old.sock\n")
+    (tmp_path / "kubelet.service").write_text("ExecStart=/kubelet\n")
+    texts = {"config.yaml": f"containerRuntimeEndpoint: {new}\n", "kubelet.service": "ExecStart=/kubelet\n"}
+    files = [
+        {"dest": str(tmp_path / name), "content": base64.b64encode(text.encode())}
+        for name, text in texts.items()
+    ]
+    assert files_program.run({"files": files, "rollout": {"step": "hold"}}, False)["drain"] == drains
+    assert (record.read_text() if record.exists() else "") == "unix:///run/old.sock" * drains
 
 
 def test_revert_removes_the_state_of_the_new_settings_while_the_kubelet_is_stopped(

@@ -70,6 +70,30 @@ def machine(tmp_path, monkeypatch):
     return SimpleNamespace(params=params, commands=commands)
 
 
+@pytest.mark.parametrize(
+    ("pattern", "expected"), [("pvc-1", ["pvc-1"]), ("*", ["pvc-1", "pvc-2"]), ("gone", [])]
+)
+def test_reset_leaves_the_kept_volumes_and_nothing_else(machine, tmp_path, pattern, expected):
+    volumes = "var/lib/kubeforge/volumes"
+    create(
+        tmp_path, {f"{volumes}/pvc-1/rows": "", f"{volumes}/pvc-2/rows": "", "var/lib/kubeforge/record": ""}
+    )
+    params = machine.params | {"kept": [f"{tmp_path}/{volumes}/{pattern}"]}
+    params["paths"].append(f"{tmp_path}/{volumes}")
+    assert reset.run(params, False)["changed"]
+    assert set(files_below(tmp_path)) == {
+        "etc/haproxy/haproxy.cfg",
+        *(f"{volumes}/{name}/rows" for name in expected),
+    }
+
+
+def test_kept_volume_behind_a_symlink_exposes_none_of_its_neighbors(machine, tmp_path):
+    create(tmp_path, {"disk/pvc-1/rows": "", "disk/photos/1.jpg": ""})
+    (link := tmp_path / "var/lib/kubeforge/volumes").symlink_to(tmp_path / "disk")
+    reset.run(machine.params | {"kept": [f"{link}/pvc-1"]}, False)
+    assert set(files_below(tmp_path / "disk")) == {"pvc-1/rows", "photos/1.jpg"}
+
+
 def test_reset_restores_replaced_files_and_is_idempotent(machine, tmp_path):
     assert reset.run(machine.params, False)["changed"]
     assert files_below(tmp_path) == {"etc/haproxy/haproxy.cfg": "the administrator's"}

@@ -212,7 +212,9 @@ class LibvirtProvider:
             changes.append(interface.Change(action="create", kind="network", name=str(self._network)))
         mode = "KVM" if vm_changes.kvm else "emulated, because the hypervisor has no KVM"
         for vm in vm_changes.create:
-            if vm.name not in vm_changes.present and hypervisor.storage_pool.used_disk_size(vm.name):
+            if vm.name in vm_changes.present:
+                changes.append(_vm_change("replace", vm, "its first boot was interrupted"))
+            elif hypervisor.storage_pool.used_disk_size(vm.name):
                 changes.append(_vm_change("update", vm, "define it again with its existing disk"))
             else:
                 changes.append(_vm_change("create", vm, f"{vm.address}; {vm.size_spec}; {mode}"))
@@ -280,5 +282,5 @@ class LibvirtProvider:
         raise interface.ProvisionError("there is no such machine", machine=name, hint="run `kubeforge up`")
 
 
-def _vm_change(action: Literal["create", "update"], vm: model.Vm, reason: str) -> interface.Change:
+def _vm_change(action: Literal["create", "update", "replace"], vm: model.Vm, reason: str) -> interface.Change:
     return interface.Change(action=action, kind="VM", name=vm.name, machine=vm.name, why=reason)

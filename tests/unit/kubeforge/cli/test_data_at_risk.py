@@ -32,12 +32,29 @@ def test_volumes_at_risk_of_data_loss_are_selected_by_node_and_cloud():
     assert names(None, cloud=True) == ["pvc-disk", "pvc-db", "pvc-cache"]
 
 
-@pytest.mark.parametrize("command", [["remove", "node1"], ["down"]])
-def test_pvcs_at_risk_are_listed_before_confirmation_prompt(cluster, command, monkeypatch, capsys):
+def test_down_lists_the_pvcs_at_risk_before_its_confirmation_prompt(cluster, monkeypatch, capsys):
     printed = []
     monkeypatch.setattr("typer.confirm", lambda prompt: printed.append(capsys.readouterr().out))
-    assert main.run([*command, "-i", str(cluster[0].path)]) == 130
+    assert main.run(["down", "-i", str(cluster[0].path)]) == 130
     assert "PVC shop/db (1Gi) on node1" in printed[0]
+
+
+def test_repeated_down_leaves_the_retained_volumes_although_the_api_is_gone(cluster, monkeypatch, capsys):
+    def interrupt(*arguments):
+        kept.append(arguments[-1])
+        if not kept[1:]:
+            monkeypatch.setattr(volume_losses, "find", fail)
+            raise KeyboardInterrupt
+
+    def fail(*arguments):
+        raise volume_losses.VolumeListError("connection refused")
+
+    kept, retained = [], volume_losses.Volume("node1", "PVC shop/db", "pvc-1", retained="pvc-1")
+    monkeypatch.setattr(volume_losses, "find", lambda *arguments: [retained])
+    monkeypatch.setattr(down, "_clean", interrupt)
+    monkeypatch.setattr(common, "working", lambda *arguments, **options: contextlib.nullcontext())
+    assert [main.run(["down", "--yes", "-i", str(cluster[0].path)]) for _ in range(2)] == [130, 0]
+    assert kept == [{"node1": ["pvc-1"]}] * 2 and "volumes/pvc-1 stays on node1" in capsys.readouterr().out
 
 
 def test_down_keeps_encryption_key_of_saved_snapshot(cluster, monkeypatch, capsys):

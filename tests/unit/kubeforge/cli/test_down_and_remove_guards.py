@@ -9,6 +9,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.cli import common, main
 from kubeforge.inventory import members
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.membership import stage as membership
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.converge import stage as converge
@@ -53,7 +54,8 @@ def run_down(cluster, monkeypatch, fact_lines):
 def reset_node(cluster, *, force=False):
     inventory, state = cluster
     member = members.from_machine(inventory, inventory.machine("node1"))
-    return membership._reset_machines(inventory, state, [member], lambda *_: None, force=force)
+    clearance = destruction.Clearance(destruction.Verdict())
+    return membership._reset_machines(inventory, state, [member], clearance, lambda *_: None, force=force)
 
 
 @pytest.mark.parametrize("fact_lines", OTHER_CLUSTERS)
@@ -73,7 +75,7 @@ def test_down_refuses_a_machine_of_another_cluster(cluster, playbooks, monkeypat
 )
 def test_down_resets_the_clusters_own_machines(cluster, playbooks, monkeypatch, fact_lines):
     assert run_down(cluster, monkeypatch, fact_lines) == 0
-    assert (playbooks, cluster[1].exists()) == ([membership.RESET], False)
+    assert (playbooks, cluster[1].exists()) == (["playbooks/reset.yml"], False)
 
 
 def test_down_keeps_the_state_if_a_reset_fails(cluster, playbooks, monkeypatch):

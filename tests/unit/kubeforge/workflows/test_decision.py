@@ -72,8 +72,8 @@ def test_observations_add_steps(inventory):
 
 
 def test_answer_covers_only_the_machines_that_were_named(inventory):
-    with pytest.raises(consent.Question, match=r"w2 leaves.*\n.*PVC") as raised:
-        consent.require(decide(inventory, without=["w2"], volumes_at_risk=("  PVC a/b",)).refusals, Consent())
+    with pytest.raises(consent.Question, match="w2 leaves") as raised:
+        consent.require(decide(inventory, without=["w2"]).refusals, Consent())
     answered = Consent().with_answer(raised.value)
     consent.require(decide(inventory, without=["w2"]).refusals, answered)
     with pytest.raises(consent.Question, match="w1 leaves"):

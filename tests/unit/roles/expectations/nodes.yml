@@ -149,6 +149,7 @@ kubelet joins and runs pods:
     no --node-labels=...
     no --register-with-taints=...
     After=network-online.target containerd.service crio.service cri-docker.service docker.service
+    ExecStartPre=...control_plane.node.kubelet.leave_runtime.../opt/kubeforge/venv/bin/python3 "unix:///run/containerd/containerd.sock"
     ExecStopPost=-...stopping.../opt/kubeforge/venv/bin/python3 -I -m control_plane.node.kubelet.stop_pods...--shutdown 0s
     KillMode=process
     Delegate=yes

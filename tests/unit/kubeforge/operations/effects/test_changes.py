@@ -62,15 +62,16 @@ def test_os_updates_fail_a_job_without_retries(tmp_path, policy, action, retries
 
 def test_roles_report_drains_and_restarts() -> None:
     remote = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote"
-    assert changes._DRAIN_REQUEST in resources.path(f"{remote}/kubelet_state.py").read_text()
+    source = resources.path(f"{remote}/kubelet_state.py").read_text()
+    assert changes._DRAIN_REQUEST in source and changes._NEW_RUNTIME in source
     disruption = Disruption()
     lines = {
         "w1": [changes._DRAIN_REQUEST, "restart kubelet"],
-        "w2": ["@@\n-containerRuntimeEndpoint: unix:///a\n+containerRuntimeEndpoint: unix:///b"],
+        "w2": [changes._NEW_RUNTIME],
         "w3": ["restart containerd"],
     }
     changes.add_role_changes(disruption, lines)
-    assert (list(disruption.drained), list(disruption.rebooted)) == (["w1"], ["w2"])
+    assert (list(disruption.drained), list(disruption.rebooted)) == (["w1", "w2"], ["w2"])
     assert disruption.notes == ["containerd restarts on w3, which by itself stops no container"]
 
 

@@ -11,7 +11,7 @@ from kubeforge import errors
 from kubeforge.cli import removal_prompt
 from kubeforge.inventory import members, model
 from kubeforge.operations.membership import quorum_check, removal_plan
-from kubeforge.stages.builtin_objects import drain, volume_losses
+from kubeforge.stages.builtin_objects import drain
 from kubeforge.state import local as states
 from kubeforge.workflows.plan import stage as plan
 from tests.unit.kubeforge.operations.membership.inventories import inventory
@@ -80,7 +80,6 @@ def test_a_role_change_is_confirmed_although_a_new_address_may_still_rule_it_out
 ) -> None:
     """If c3 turns out to be a new machine, the run goes ahead and wipes w1."""
     monkeypatch.setattr(drain, "list_node_members", lambda state: {})
-    monkeypatch.setattr(volume_losses, "data_loss_warnings", lambda state, names: [])
     state = states.ClusterState(tmp_path / "state")
     members.record_members(state, inventory(tmp_path, "c1", "c2", "c3", "w1"))
     new = inventory(tmp_path, "c1", "c3", "w1:control_plane", addresses={"c3": 8})

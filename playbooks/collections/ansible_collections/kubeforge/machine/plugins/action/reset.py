@@ -23,6 +23,7 @@ class ActionModule(RemoteAction):
             "pod_cidrs",
             "wanted",
             "paths",
+            "kept",
             "written",
             "users",
             "unused_directories",

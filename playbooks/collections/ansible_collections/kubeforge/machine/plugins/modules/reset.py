@@ -70,6 +70,11 @@ options:
     type: list
     elements: str
     default: []
+  kept:
+    description: Glob patterns of the directories that stay, even inside O(paths).
+    type: list
+    elements: str
+    default: []
   written:
     description: Glob patterns of the files to remove if KubeForge wrote them.
     type: list

@@ -152,11 +152,13 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     units = affected_units(params)
     rollout = params.get("rollout")
     state_files = kubelet_state.outdated_files(params["files"])
-    needs_drain = kubelet_state.has_assignments(state_files)
+    has_assignments = kubelet_state.has_assignments(state_files)
+    runtime = kubelet_state.previous_runtime(params["files"])
+    kubelet_state.record_runtime("" if check else runtime)
     if check or not rollout or not units or not health.is_service(units[0]):
         changes = Changes(check=check)
-        changes.attributes += kubelet_state.describe_removal(state_files)
-        if not (check or needs_drain):
+        changes.attributes += kubelet_state.describe_removal(state_files, runtime)
+        if not (check or has_assignments):
             kubelet_state.remove(state_files)
         return apply_file_changes(params, changes)
     if rollout["step"] == "apply":
@@ -170,7 +172,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         together = health.must_change_on_all_nodes(units[0], next(iter(unit_texts), None))
         return _repair_unit_files(params, units) | {
             "held": units[0],
-            "drain": needs_drain,
+            "drain": has_assignments or bool(runtime),
             "together": together,
         }
     kubelet_state.remove(state_files)  # the kubelet is down, so it cannot drain its node

@@ -1,7 +1,8 @@
 """Removes the state files of the kubelet's CPU and memory managers when their settings change.
 
 The kubelet does not start with a state file from other settings. Containers that have exclusive CPUs or
-pinned memory lose that record with the file, so a rollout drains their node first.
+pinned memory lose that record with the file, so a rollout drains their node first. So it does before a change
+of the container runtime.
 """
 
 from __future__ import annotations
@@ -13,13 +14,16 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import command, systemd, undo
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, command, systemd, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 ROOT = "/var/lib/kubelet"
 CONFIG = "/var/lib/kubelet/config.yaml"
+RUNTIME_RECORD = "/run/kubeforge-runtime"
+"""The endpoint that has the running pods. The kubelet's unit stops them before it starts with another one."""
 _LOG_KEY = "kubelet_state"
 _FLAGS = {
+    "container-runtime-endpoint": "containerRuntimeEndpoint",
     "cpu-manager-policy": "cpuManagerPolicy",
     "cpu-manager-policy-options": "cpuManagerPolicyOptions",
     "kube-reserved": "kubeReserved",
@@ -60,14 +64,19 @@ def _with_flags(config: bytes, unit: bytes) -> str:
     return "".join(overrides) + config.decode(errors="replace")
 
 
-def outdated_files(files: list[dict[str, Any]]) -> list[str]:
-    """Return the state files that would not match after writing these entries of the module `files`."""
+def _configurations(files: list[dict[str, Any]]) -> tuple[str, str]:
+    """Return the kubelet's settings before and after writing these entries of the module `files`."""
     paths = (CONFIG, f"{command.UNITS}/kubelet.service")
     new_contents = {entry["dest"]: entry["content"] for entry in files}
     if not all(path in new_contents and os.path.exists(path) for path in paths):
-        return []
+        return "", ""
     old_config = _with_flags(*(undo.read_file_if_exists(path) or b"" for path in paths))
-    new_config = _with_flags(*(base64.b64decode(new_contents[path]) for path in paths))
+    return old_config, _with_flags(*(base64.b64decode(new_contents[path]) for path in paths))
+
+
+def outdated_files(files: list[dict[str, Any]]) -> list[str]:
+    """Return the state files that would not match after writing `files`."""
+    old_config, new_config = _configurations(files)
     return [
         f"{ROOT}/{name}_manager_state"
         for name, settings in (("cpu", _cpu_settings), ("memory", _memory_settings))
@@ -75,13 +84,28 @@ def outdated_files(files: list[dict[str, Any]]) -> list[str]:
     ]
 
 
-def describe_removal(paths: list[str]) -> list[str]:
+def previous_runtime(files: list[dict[str, Any]]) -> str:
+    """Return the endpoint of the present container runtime, if `files` name another one."""
+    old, new = (_field(config, "containerRuntimeEndpoint") for config in _configurations(files))
+    sockets = {os.path.realpath(endpoint.removeprefix("unix://")) for endpoint in (old, new)}
+    return old if len(sockets) > 1 else ""
+
+
+def record_runtime(endpoint: str) -> None:
+    """Write the record if the running kubelet's unit, which may be older or another installer's, has not."""
+    if endpoint and not os.path.exists(RUNTIME_RECORD):
+        atomic_write.write(RUNTIME_RECORD, endpoint.encode(), mode=0o644)
+
+
+def describe_removal(paths: list[str], runtime: str = "") -> list[str]:
     """Return the lines for `kubeforge plan`."""
     lines = [
         f"remove {path}, which belongs to the previous settings" for path in paths if os.path.exists(path)
     ]
     if has_assignments(paths):
         lines.insert(0, "drain the node, because its pods have exclusive CPUs or pinned memory")
+    if runtime:
+        lines.insert(0, "drain the node, because it gets another container runtime")
     return lines
 
 

@@ -152,6 +152,22 @@ def path_or_linked_entries(path: str, entries: Sequence[str]) -> list[str]:
     return [entry for pattern in entries for entry in sorted(glob.glob(f"{path}/{pattern}"))]
 
 
+def without_kept(paths: Sequence[str], patterns: Sequence[str]) -> list[str]:
+    """Return what to remove of `paths`, so that whatever matches the patterns stays in its directory."""
+    kept = {path for pattern in patterns for path in glob.glob(pattern)}
+
+    def parts(path: str) -> list[str]:
+        if path in kept:
+            return []
+        if not any(other.startswith(f"{path}/") for other in kept):
+            return [path]
+        # The other entries of a symlink's target are the administrator's.
+        names = () if os.path.islink(path) else sorted(os.listdir(path))
+        return [part for name in names for part in parts(f"{path}/{name}")]
+
+    return [part for path in paths for part in parts(path)]
+
+
 def remove_path_or_contents(path: str) -> None:
     """Remove a path, or the contents of a mount point. Symlinks and mounts inside it are not followed."""
     try:
@@ -320,7 +336,7 @@ def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
     to_remove += sorted(filter(os.path.isfile, params.get("recorded", ())))
     return [
         path
-        for path in dict.fromkeys(to_remove)
+        for path in dict.fromkeys(without_kept(to_remove, params.get("kept", ())))
         if path not in shared_paths
         and (not os.path.ismount(path) or not os.path.isdir(path) or os.listdir(path))
     ]
@@ -421,8 +437,9 @@ def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
     keeps_runtime = bool(params["container_runtime_endpoint"]) or "containerd" in owners.running
     kernel.restore_sysctls(keep_network=keeps_runtime)
     # The directory for volumes inside it may be a disk of its own, which is empty by now.
-    with contextlib.suppress(safe_remove.MountPointError):
-        remove_path_or_contents(managed_files.ROOT)
+    for path in without_kept([managed_files.ROOT], params.get("kept", ())):
+        with contextlib.suppress(safe_remove.MountPointError):
+            remove_path_or_contents(path)
     systemd.systemctl("daemon-reload")
     systemd.systemctl("reset-failed")
     for name in sorted(owners.running):
