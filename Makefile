@@ -71,6 +71,9 @@ $(APT_STAMP): scripts/test-packages.sh
 .cache/bin/kubectl: scripts/fetch-kubectl.sh | $(STAMP)
 	@bash scripts/fetch-kubectl.sh $(CURDIR)/.cache $(BIN)/python
 
+.cache/bin/restic: | $(STAMP)
+	@$(BIN)/python -m scripts.fetch_restic $(CURDIR)/.cache
+
 # The oldest and the newest kubectl, and the helm beside each; `scripts/fetch_clients.py .cache all` has the rest.
 .cache/bin/kubectl-1.%: scripts/fetch_clients.py | $(STAMP)
 	@$(BIN)/python scripts/fetch_clients.py $(CURDIR)/.cache 1.$*
@@ -179,7 +182,7 @@ UPSTREAM_BIN ?= .cache/upstream/bin
 UPSTREAM_OLDER_BIN ?= .cache/upstream-older/bin
 OPENSEARCH ?= .cache/opensearch/bin/opensearch
 
-need-packages: $(APT_STAMP)
+need-packages: $(APT_STAMP) .cache/bin/restic
 need-system-python:
 	@$(MAKE) --no-print-directory --silent venv VENV=$(SYSTEM_VENV) PYTHON=$(SYSTEM_PYTHON)
 need-kubectl: .cache/bin/kubectl

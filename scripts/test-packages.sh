@@ -5,7 +5,7 @@ set -euo pipefail
 # a|b: either will do.
 packages=(etcd-server etcd-client 'containerd|containerd.io' 'runc|containerd.io' containernetworking-plugins nftables iproute2
   conntrack iptables ipset busybox-static gcc libc6-dev haproxy nginx keepalived curl openssh-client podman mmdebstrap debian-archive-keyring procps
-  openssh-server zstd xz-utils bzip2 wireguard-go wireguard-tools bird2 ipvsadm prometheus ufw restic
+  openssh-server zstd xz-utils bzip2 wireguard-go wireguard-tools bird2 ipvsadm prometheus ufw
   libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils dnsmasq-base
   charon-systemd strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins)
 # Ubuntu has no package chromium. Its chromium-browser installs a snap.

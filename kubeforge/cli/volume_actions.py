@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from control_plane.api import resources
 from control_plane.client import rest
@@ -64,12 +64,17 @@ def take_copies(inventory: model.Inventory, state: states.ClusterState, names: S
 
 
 def find_unused_directories(
-    inventory: model.Inventory, state: states.ClusterState, nodes: Iterable[str]
+    inventory: model.Inventory, state: states.ClusterState, nodes: Sequence[str]
 ) -> list[tuple[str, str]]:
     """Return the node and the path of the data that restores have left. A node that fails is skipped."""
     if not inventory.settings.backup.volumes:
         return []
     disks = agent_calls.Agents(inventory, state).inspect(nodes, skips_failures=True)
+    common.print_warnings(
+        f"{node} cannot list its volumes' directories; see: kubeforge status"
+        for node in nodes
+        if node not in disks
+    )
     node_by_volume = {
         volume.directory.rpartition("/")[2]: volume.node for volume in read_volumes(inventory, state)
     }

@@ -104,7 +104,7 @@ class Versions(msgspec.Struct, frozen=True, kw_only=True):
     cni_plugins: Version = "1.9.1"
     """The reference CNI plugins' release."""
     restic: Version = "0.18.1"
-    """The restic release, for `backup.volumes`."""
+    """The restic release, for `backup.volumes`: 0.18 or newer."""
 
 
 class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,7 +125,7 @@ class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Where [Python and the network tools](distributions.md) come from. `auto` takes the distribution's
     packages on Debian and Ubuntu, and the bundled ones elsewhere."""
     debian_mirror: str = ""
-    """The URL of the Debian mirror from which the admin host makes the bundled packages."""
+    """The URL of the Debian mirror from which the admin host takes the bundled packages and restic."""
 
 
 class Release(msgspec.Struct, frozen=True, order=True):
@@ -195,3 +195,5 @@ def validate_settings(settings: SoftwareSettings) -> Problems:
         yield ("versions",), "the distribution decides the versions; set source: upstream, or remove this"
     if parse_version(settings.versions.etcd)[:2] not in etcd_versions():
         yield ("versions", "etcd"), "KubeForge supports etcd 3.4 to 3.7"
+    if parse_version(settings.versions.restic) < (0, 18):
+        yield ("versions", "restic"), "KubeForge needs restic 0.18 or newer; remove this to get the default"

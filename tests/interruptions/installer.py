@@ -25,6 +25,7 @@ from kubeforge.operations.migration import api_address
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.bundle import release
 from kubeforge.stages.bundle import stage as bundles
+from kubeforge.stages.software import debian_restic, packages
 from kubeforge.state import encryption
 from kubeforge.state import local as states
 from tests.component.kubeforge import mock_machines
@@ -97,6 +98,8 @@ def _replace_bundles(patch: pytest.MonkeyPatch, release_name: str) -> None:
 
     patch.setattr(release, "release_name", lambda: release_name)
     patch.setattr(bundles, "run", build)
+    restic = packages.installed_package("restic", debian_restic.VERSION, f"{packages.ROOT}/restic-0.18.0-0")
+    patch.setattr(debian_restic, "fetch_package", lambda *_: restic)
 
 
 class _Clock(waiting.Clock):

@@ -122,7 +122,9 @@ class Programs:
             case messages.Backup():
                 return messages.Reply(copies=(self._back_up(machine, disk, request.volume),))
             case messages.Stage():
-                return messages.Reply(inode=self._stage(request.copy, Path(disk.staged(request.volume))))
+                return messages.Reply(
+                    inode=self._stage(machine, request.copy, Path(disk.staged(request.volume)))
+                )
             case messages.Hold() if not disk.is_held(request.volume) and request.volume in disk.names():
                 machine.write(f"run/users/{request.volume}", " ".join(self._pods_on(machine)))
                 # A write that is acknowledged after the first copy.
@@ -172,9 +174,10 @@ class Programs:
         target.record(copy)
         return copy
 
-    def _stage(self, copy: records.Copy, staged: Path) -> int:
+    def _stage(self, machine: Machine, copy: records.Copy, staged: Path) -> int:
         for server in self._servers():
             if snapshot := server.read(f"{TARGET}/{copy.volume}/snapshots/{copy.id}"):
+                _store_on(server).note_receiver(copy.volume, machine.name)
                 shutil.rmtree(staged, ignore_errors=True)
                 staged.mkdir(parents=True)
                 for name, content in msgspec.json.decode(snapshot, type=dict[str, bytes]).items():

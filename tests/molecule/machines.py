@@ -27,6 +27,7 @@ from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.local import apt_sources
+from kubeforge.stages.software import stage as software
 from kubeforge.state import local as state
 
 
@@ -58,6 +59,7 @@ def create(inventory: model.Inventory, directory: state.ClusterState, target: Pa
         arch=python_dependencies.host_arch(),
     )
     bundles = bundle.run([python], inventory.settings.images, directory, lambda step: print_step("", step))
+    software.run(inventory, {m.name: python.arch for m in inventory.machines}, directory, print_step)
     data = variables.build_ansible_inventory(
         inventory, directory, {m.name: bundles[python] for m in inventory.cluster}
     )

@@ -13,6 +13,7 @@ import http.server
 import json
 import os
 import platform
+import shutil
 import subprocess
 import threading
 from pathlib import Path
@@ -30,6 +31,13 @@ ARCH = software.ARCHITECTURES[platform.machine()]
 def upstream_version(directory=UPSTREAM):
     assert (directory / "kubelet").exists(), f"{directory} lacks upstream's binaries; run: make test-upstream"
     return subprocess.check_output([directory / "kubelet", "--version"], text=True).split()[-1].lstrip("v")
+
+
+def restic():
+    """Returns the program that `make need-packages` has fetched, or else the one on the PATH."""
+    program = shutil.which(Path(__file__).parents[2] / ".cache/bin/restic") or shutil.which("restic")
+    assert program, "restic is missing; run: make need-packages"
+    return program
 
 
 class _QuietHandler(http.server.SimpleHTTPRequestHandler):

@@ -24,9 +24,11 @@ from control_plane.lib.volume_copies.records import (
 
 PORT: Final = 10267
 KeyId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
+NODE_PATTERN: Final = r"[a-z0-9][-a-z0-9.]{0,252}"
 FILE_PATTERN: Final = (
     rf"keys/[0-9a-f]{{16}}\.vault|{VOLUME_PATTERN}/"
-    r"(?:config|key-id|owner|(?:copies|index|keys|snapshots|data/[0-9a-f]{2})/[0-9a-f]{64})"
+    rf"(?:config|key-id|owner|verified|receivers/{NODE_PATTERN}"
+    r"|(?:copies|index|keys|snapshots|data/[0-9a-f]{2})/[0-9a-f]{64})"
 )
 """The files of the target that a volume's copies need."""
 FileName = Annotated[str, msgspec.Meta(pattern=rf"\A(?:{FILE_PATTERN})\Z")]
@@ -86,16 +88,14 @@ class Backup(_Request, frozen=True, kw_only=True):
 class Stage(_Request, frozen=True, kw_only=True):
     """Restores ``copy`` next to ``volume``, with a quota of ``size`` bytes.
 
-    A ``preliminary`` request is skipped if this node's restic could not build on its result. An ``urgent``
-    one fails soon if volume-store does. ``check`` only reads the whole copy. ``replace`` first deletes the
-    volume's files, which must be held.
+    An ``urgent`` request fails soon if volume-store does. ``check`` only reads the whole copy. ``replace``
+    first deletes the volume's files, which must be held.
     """
 
     volume: VolumeName
     copy: Copy
     grant: str
     size: int
-    preliminary: bool = False
     urgent: bool = False
     mode: Literal["beside", "check", "replace"] = "beside"
 
@@ -214,7 +214,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of any request, which sets only its own fields.
 
     ``unfinished`` volumes are held or staged, and ``kept`` names replaced directories. ``unusable`` says why
-    none of a volume's copies can be restored.
+    none of a volume's copies can be restored. ``receivers`` are the nodes that were given one.
     """
 
     error: Text = ""
@@ -222,6 +222,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     copies: tuple[Copy, ...] = ()
     missing_keys: tuple[MissingKey, ...] = ()
     unusable: dict[VolumeName, Text] = {}
+    receivers: dict[VolumeName, tuple[Name, ...]] = {}
     files: dict[FileName, File] = {}
     contents: tuple[bytes, ...] = ()
     volumes: tuple[VolumeName, ...] = ()

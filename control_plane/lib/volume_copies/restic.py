@@ -21,8 +21,8 @@ import msgspec
 from control_plane.lib import linux_descriptors
 from control_plane.lib.volume_copies.messages import VolumeError
 
-OLDEST_VERSION: Final = (0, 14)
-"""The first version with compressed repositories."""
+OLDEST_VERSION: Final = (0, 18)
+"""The first version that can restore onto earlier files, and leave SELinux's labels alone."""
 STALL_SECONDS: Final = 1800.0
 """How long restic may read nothing, as when a pod replaces a file with a named pipe."""
 FAILED: Final = 1
@@ -78,9 +78,7 @@ class Restic:
             raise VolumeError(f"restic cannot be run: {error}; install it with: kubeforge up") from error
         version = tuple(int(number) for number in re.findall(rb"\d+", text)[:2])
         if version < OLDEST_VERSION:
-            raise VolumeError(
-                "restic is older than 0.14; set software.source: upstream, and run kubeforge up"
-            )
+            raise VolumeError("restic is older than 0.18; install a newer one with: kubeforge up")
         return version
 
     def run(

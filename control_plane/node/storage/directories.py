@@ -239,11 +239,19 @@ def _is_volume_name(name: str) -> bool:
     return name.startswith(PREFIX) and "/" not in name
 
 
+def whole_mounts() -> Iterator[tuple[str, str]]:
+    """Yields each mount's root and mount point, without subPaths, which a tenant can name after any volume.
+
+    A pod that has a subPath of a volume also has a mount of all of it.
+    """
+    return ((root, point) for root, point in mounts.iter_mount_roots() if "/volume-subpaths/" not in point)
+
+
 def mount_points(name: str) -> frozenset[str]:
-    """Returns where a volume or one of its subdirectories is mounted."""
-    return frozenset(point for root, point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/")
+    """Returns where a volume is in use."""
+    return frozenset(point for root, point in whole_mounts() if f"/{name}/" in f"{root}/")
 
 
 def find_mount_point(name: str) -> str:
-    """Returns one of a volume's mount points, or an empty string."""
-    return min(mount_points(name), default="")
+    """Returns a mount that may be of a volume or of one of its subdirectories, or an empty string."""
+    return min((point for root, point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/"), default="")

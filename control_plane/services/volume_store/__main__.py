@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import logging
 import os
 import socket
 import ssl
 import sys
+import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +23,8 @@ from control_plane.component_base.flags import Flag, FlagSet
 from control_plane.lib.volume_copies import messages, requests, restic
 from control_plane.services.volume_store import access, handler, handover, repositories, server, storage
 
+log = logging.getLogger(__name__)
+
 FLAG_SET = FlagSet(
     "volume-store",
     (
@@ -29,6 +34,7 @@ FLAG_SET = FlagSet(
 )
 _SYSTEMD_SOCKET: Final = 3
 _IDLE_SECONDS: Final = 30.0
+_SWEEP_SECONDS: Final = 3600.0
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -65,8 +71,19 @@ def open_repositories(
     return repositories.Repositories(storage.create(config.target, config.store), settings, connect, now)
 
 
+def _sweep(cluster: access.Cluster, repos: repositories.Repositories) -> None:
+    """Runs until the process exits. The next one finishes a deletion that this interrupts."""
+    while True:
+        try:
+            repos.delete_abandoned(cluster.volume_names)
+        except (messages.VolumeError, *access.FAILURES, *storage.FAILURES) as error:
+            log.warning("cannot delete the data of failed backups: %s", error)
+        time.sleep(_SWEEP_SECONDS)
+
+
 def serve(config: Configuration, listener: socket.socket) -> None:
     cluster, repos = access.Cluster(config.kubeconfig), open_repositories(config)
+    threading.Thread(target=_sweep, args=(cluster, repos), daemon=True).start()
 
     def backend() -> handler.Backend:
         leaf, end, _ = load_kubeconfig(config.kubeconfig).identity_pem().decode().partition(ssl.PEM_FOOTER)

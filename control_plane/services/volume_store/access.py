@@ -46,7 +46,7 @@ def identify(user: str, groups: tuple[str, ...], not_before: float) -> Node | No
     """Returns the node of a client certificate, or None if it is not that of a storage service."""
     name = node_credentials.node_of(user, groups)
     expected_user, group = node_credentials.service_identity("node-storage", name)
-    if user != expected_user or group not in groups or not re.fullmatch(r"[a-z0-9][-a-z0-9.]*", name):
+    if user != expected_user or group not in groups or not re.fullmatch(messages.NODE_PATTERN, name):
         return None
     return Node(name, not_before + node_credentials.BACKDATE_SECONDS)
 
@@ -105,6 +105,9 @@ class Cluster:
         """Returns the PersistentVolume if the node has its data now."""
         pv = self._call(lambda client: _or_none(client.get(PERSISTENT_VOLUMES, volume)))
         return pv if pv and _has_data_on(pv, node) else None
+
+    def volume_names(self) -> list[str]:
+        return [meta.name_of(pv) for pv in self._call(lambda client: client.list(PERSISTENT_VOLUMES)).items]
 
     def jobs(self, node: Node) -> list[messages.Job]:
         async def read(client: rest.Client) -> list[messages.Job]:

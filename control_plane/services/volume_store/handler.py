@@ -142,11 +142,23 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif match["kind"] and not file_id:
             self._list(volume, kind)
         else:
-            if node and self.command in ("POST", "DELETE") and volume != self._writable_volume:
-                self._backend.repositories.require_own(volume)
+            if self.command in ("POST", "DELETE"):
+                self._prepare_write(volume, kind, file_id)
+            self._transfer(volume, kind, file_id)
+
+    def _prepare_write(self, volume: str, kind: str, file_id: str) -> None:
+        repos = self._backend.repositories
+        view = repos.view(volume)
+        if self._node:
+            if view:  # restic's lock has gaps between the commands of a prune. The node's restic retries.
+                raise _Refusal(HTTPStatus.SERVICE_UNAVAILABLE, f"{volume} is being pruned")
+            if volume != self._writable_volume:
+                repos.require_own(volume)
                 self._writable_volume = volume
-            parts = (volume, kind, file_id[:2] if kind == "data" else "", file_id)
-            self._transfer("/".join(filter(None, parts)), file_id)
+        elif self.command == "POST" and kind == "locks":
+            repos.note_own_lock(volume, file_id)
+        elif self.command == "POST" and view:
+            view.add(kind, file_id, self._unread_bytes)
 
     def _access_level(self, volume: str) -> access.Level:
         if self._node is None:
@@ -171,7 +183,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = b"".join(self._body())
         if level == access.Level.FULL and name == "?create=true":
             return None  # Directories are created with their first file.
-        if level == access.Level.READ and name == "open":
+        if level == access.Level.READ and name == "open" and self._node:
+            repos.note_receiver(volume, self._node.name)
             return repos.open(volume, create=False)
         # The cached permission is not enough here: the volume may have been moved or deleted meanwhile.
         if level != access.Level.APPEND or not (
@@ -195,19 +208,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "GET":
             raise _Refusal(HTTPStatus.METHOD_NOT_ALLOWED, "a directory can only be listed")
         sizes = self._storage.sizes(f"{volume}/{kind}")
-        if self._is_own and kind == "snapshots":
-            for name in self._backend.repositories.hidden_snapshots(volume):
-                sizes.pop(name, None)
-        files = [{"name": name.rpartition("/")[2], "size": size} for name, size in sizes.items()]
+        sizes = {name.rpartition("/")[2]: size for name, size in sizes.items()}
+        view = self._backend.repositories.view(volume) if self._is_own else None
+        files = [{"name": name, "size": sizes[name]} for name in sizes if not view or view.shows(kind, name)]
         self._respond(msgspec.json.encode(files), content_type=_LISTING_TYPE)
 
-    def _transfer(self, name: str, file_id: str) -> None:
+    def _transfer(self, volume: str, kind: str, file_id: str) -> None:
+        name = storage.file_name(volume, kind, file_id)
         if self.command == "HEAD":
             self._start_response(HTTPStatus.OK, self._storage.size(name))
         elif self.command == "GET":
             self._download(name)
         elif self.command == "DELETE":
-            self._storage.delete(name)
+            if kind != "locks":
+                self._storage.delete(name)
+            elif not self._backend.repositories.delete_lock(volume, file_id, by_node=not self._is_own):
+                raise _Refusal(HTTPStatus.FORBIDDEN, "this is the lock of a prune")
             self._respond(b"")
         else:
             self._storage.write(name, self._verified_body(file_id))
@@ -240,7 +256,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         """A file's name is the hash of its content, so a node cannot overwrite one with anything else."""
         digest = hashlib.sha256()
         for chunk in self._body():
-            # Other uploads take space meanwhile. Pruning is exempt, because it has to work on a full disk.
+            # Other uploads take space meanwhile. A prune has its own limit, which includes some reserve.
             if not self._is_own:
                 self._storage.check_free_space(len(chunk))
             digest.update(chunk)

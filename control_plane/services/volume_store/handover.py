@@ -11,7 +11,6 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -20,8 +19,6 @@ from control_plane.lib.volume_copies import messages, records, restic
 from control_plane.lib.volume_copies.messages import VolumeError
 from control_plane.services.volume_store import repositories
 from control_plane.services.volume_store import storage as storages
-
-INCOMING: Final = ".incoming"
 
 
 class _Snapshot(msgspec.Struct, frozen=True):
@@ -37,7 +34,7 @@ class Handover:
         if not isinstance(repos.storage, storages.DirectoryStorage):
             raise VolumeError("the backup target is not a directory")
         self._repos, self._target, self._volume = repos, repos.storage, volume
-        self._incoming = storages.DirectoryStorage(self._target.root / INCOMING / volume)
+        self._incoming = storages.DirectoryStorage(self._target.root / repositories.INCOMING / volume)
 
     def answer(self, request: messages.HandoverRequest) -> messages.Reply:
         match request:
@@ -102,6 +99,8 @@ class Handover:
         """Each repository has its own master key, so the copies get new IDs."""
         volume, ours, theirs = self._volume, self._repos, self._repos.in_storage(self._incoming)
         ours.require_own(volume)
+        for node in self._incoming.sizes(f"{volume}/receivers"):
+            ours.note_receiver(volume, node)
         times = {copy.time for copy in ours.copies(volume)}
         if not (copies := [copy for copy in theirs.usable_copies(volume) if copy.time not in times]):
             return
@@ -115,7 +114,7 @@ class Handover:
         ids = {(snapshot.time, snapshot.tree): snapshot.id for snapshot in self._snapshots(destination)}
         unreadable = [copy for copy in copies if originals.get(copy.id) not in ids]
         for copy in (copy for copy in copies if copy not in unreadable):
-            ours.record(msgspec.structs.replace(copy, id=ids[originals[copy.id]]))
+            ours.record(msgspec.structs.replace(copy, id=ids[originals[copy.id]], base=None))
         if unreadable:
             raise VolumeError(f"restic cannot read the copy {unreadable[0].id[:8]}")
 

@@ -6,6 +6,9 @@ Next to restic's own files, a repository has these, which no node can read or wr
     copies/ID     the record of a snapshot. A snapshot without one is unfinished or has expired.
     owner         the key of the one cluster that may change it, if that is not the key of ``key-id``
     pruned        when it was last pruned
+    verified      the packs and indexes that ``cleanup`` trusts
+    receivers/N   the node N was allowed to restore a copy, so it may have the volume's files
+    own-locks/ID  when this service's restic took that lock
 
 ``keys/KEY-ID.vault`` is a key, encrypted with the administrator's passphrase.
 """
@@ -18,18 +21,17 @@ import contextlib
 import datetime
 import logging
 import re
-import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from control_plane.api import meta
-from control_plane.lib.datastore_files import archive
 from control_plane.lib.volume_copies import keys, messages, records, restic, retention
 from control_plane.lib.volume_copies.messages import VolumeError
+from control_plane.services.volume_store import cleanup
 from control_plane.services.volume_store import storage as storages
 
 log = logging.getLogger(__name__)
@@ -41,6 +43,10 @@ MAX_PRUNES_PER_PERIOD: Final = 3
 _PARALLEL_READS: Final = 16
 _PARALLEL_PRUNES: Final = 2
 _PARALLEL_CREATIONS: Final = 2
+_LOCK_LIFETIME: Final = datetime.timedelta(minutes=30)
+"""A restic that runs replaces its lock every five minutes."""
+INCOMING: Final = ".incoming"
+"""The directory in which ``handover`` collects another machine's files."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +77,7 @@ class Repositories:
         self._prunes = threading.Semaphore(_PARALLEL_PRUNES)
         self._creations = threading.Semaphore(_PARALLEL_CREATIONS)
         self._prune_by_node: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
-        self._hidden_snapshots: dict[str, frozenset[str]] = {}
+        self._views: dict[str, cleanup.View] = {}
 
     def in_storage(self, storage: storages.Storage) -> Repositories:
         return Repositories(storage, self._settings, self._connect, self._now)
@@ -117,6 +123,14 @@ class Repositories:
             return messages.Repository("", [])
         return messages.Repository(self.password(volume), self.copies(volume))
 
+    def note_receiver(self, volume: str, node: str) -> None:
+        name = f"{volume}/receivers/{node}"
+        try:
+            if self._exists(f"{volume}/config") and self._is_own(volume) and not self._exists(name):
+                self.storage.write(name, [node.encode()])
+        except storages.FAILURES as error:  # A restore must work on a target that is full or read-only.
+            log.warning("cannot write %s: %s", name, error)
+
     def _create(self, volume: str) -> None:
         self.require_own(volume)
         key = self.keys()[0]
@@ -131,7 +145,7 @@ class Repositories:
         self.storage.delete_directory(volume)  # An interrupted attempt may have left a key.
         self.storage.write(f"{volume}/key-id", [keys.identifier(key).encode()])
         with self._creations:
-            self._restic(volume, ("init",))
+            self.run_restic(self._connect(volume, self.password(volume)), "init")
 
     def password(self, volume: str) -> str:
         key_id = self._key_id(volume)
@@ -191,7 +205,7 @@ class Repositories:
     def catalog(self, newest_of: Mapping[str, str | None] | None = None) -> messages.Reply:
         """See ``messages.ListCopies``."""
         volumes = [volume for volume in self._volumes() if newest_of is None or volume in newest_of]
-        problems, unusable = list[str](), dict[str, str]()
+        problems, unusable, receivers = list[str](), dict[str, str](), dict[str, tuple[str, ...]]()
 
         def read(volume: str) -> tuple[list[records.Copy], str]:
             is_brief = newest_of is not None
@@ -202,6 +216,8 @@ class Repositories:
                 unusable[volume] = defect
                 problems.append(f"the backup of {volume} {defect}")
                 return [], key_id
+            if copies and not is_brief and (nodes := self.storage.sizes(f"{volume}/receivers")):
+                receivers[volume] = tuple(node for node in nodes if re.fullmatch(messages.NODE_PATTERN, node))
             return copies, key_id
 
         with concurrent.futures.ThreadPoolExecutor(_PARALLEL_READS) as pool:
@@ -219,6 +235,7 @@ class Repositories:
             copies=tuple(copy for copies, _ in found.values() for copy in copies),
             missing_keys=tuple(missing_keys),
             unusable=unusable,
+            receivers=receivers,
             warnings=tuple(problems),
         )
 
@@ -254,7 +271,7 @@ class Repositories:
 
     def prune(self, volume: str, node: str) -> None:
         """Deletes the expired copies and unfinished snapshots, but only if the copies that stay are whole."""
-        with self._turn_to_prune(node), self.storage.lock(volume):
+        with self._turn_to_prune(node), self.storage.lock(volume), self._new_view(volume) as view:
             if not self._exists(f"{volume}/config"):
                 return
             self.require_own(volume)
@@ -268,12 +285,15 @@ class Repositories:
             unwanted = frozenset(snapshots - kept)
             if missing := sorted({copy.id for copy in copies} - expired - snapshots):
                 raise _damage(f"the snapshot {missing[0][:8]} is missing")
-            self._check(volume, unwanted)
+            connection = self._connect(volume, self.password(volume))
+            run = cleanup.Cleanup(self.storage, volume, view, settings.restic, connection)
+            if damage := run.check(snapshots - unwanted):
+                raise _damage(damage)
             for name in expired:
                 self.storage.delete(f"{volume}/copies/{name}")
             for name in unwanted:
                 self.storage.delete(f"{volume}/snapshots/{name}")
-            self._restic(volume, ("prune",))  # A failed run leaves data, but no snapshot.
+            run.prune()
 
     @contextlib.contextmanager
     def _turn_to_prune(self, node: str) -> Iterator[None]:
@@ -300,24 +320,31 @@ class Repositories:
         except storages.FAILURES as error:  # A full target needs pruning most.
             log.warning("cannot write %s: %s", name, error)
 
-    def hidden_snapshots(self, volume: str) -> frozenset[str]:
-        """Returns what this service's own restic must not see now, because it can only check everything."""
-        return self._hidden_snapshots.get(volume, frozenset())
-
-    def _check(self, volume: str, ignored_snapshots: frozenset[str]) -> None:
-        self._hidden_snapshots[volume] = ignored_snapshots
+    @contextlib.contextmanager
+    def _new_view(self, volume: str) -> Iterator[cleanup.View]:
+        self._views[volume] = view = cleanup.View(self.storage.spare_bytes())
         try:
-            self._restic(volume, ("check",))
-        except VolumeError:
-            # Once the index no longer lists the lost data, the next backup sends it again. This fails too
-            # if the check only found the repository locked or unreachable.
-            self._restic(volume, ("rebuild-index",))
-            try:
-                self._restic(volume, ("check",))
-            except VolumeError as error:
-                raise _damage(str(error)) from error
+            yield view
         finally:
-            del self._hidden_snapshots[volume]
+            del self._views[volume]
+
+    def view(self, volume: str) -> cleanup.View | None:
+        """Returns what this service's own restic sees of a volume, while that is being pruned."""
+        return self._views.get(volume)
+
+    def note_own_lock(self, volume: str, lock: str) -> None:
+        self.storage.write(f"{volume}/own-locks/{lock}", [msgspec.json.encode(self._now())])
+
+    def delete_lock(self, volume: str, lock: str, *, by_node: bool) -> bool:
+        """A node cannot delete a prune's lock, which keeps out that of another control-plane machine."""
+        note = f"{volume}/own-locks/{lock}"
+        time = self._read_if_exists(note)
+        if time and by_node and self._now() < msgspec.json.decode(time, type=records.Time) + _LOCK_LIFETIME:
+            return False
+        self.storage.delete(f"{volume}/locks/{lock}")
+        if time:
+            self.storage.delete(note)
+        return True
 
     def delete(self, volume: str) -> None:
         self.require_own(volume)
@@ -326,9 +353,19 @@ class Repositories:
         self.storage.delete(f"{volume}/config")
         self.storage.delete(f"{volume}/key-id")  # Without the file "owner", it would name an earlier one.
         self.storage.delete_directory(volume)
+        self.storage.delete_directory(f"{INCOMING}/{volume}")
 
-    def _restic(self, volume: str, arguments: tuple[str, ...]) -> None:
-        self.run_restic(self._connect(volume, self.password(volume)), *arguments)
+    def delete_abandoned(self, list_volumes: Callable[[], Collection[str]]) -> None:
+        """Deletes the data of volumes that were deleted before any run had finished. No node prunes those."""
+        stored = self._volumes()  # A volume that is created after this is not in question.
+        for volume in sorted(set(stored).difference(list_volumes() if stored else ())):
+            if not self._has_snapshots(volume) and self._is_own(volume):
+                with self.storage.lock(volume):
+                    if not self._has_snapshots(volume):
+                        self.delete(volume)
+
+    def _has_snapshots(self, volume: str) -> bool:
+        return any(self.storage.sizes(f"{volume}/{kind}") for kind in ("copies", "snapshots"))
 
     def run_restic(
         self,
@@ -336,8 +373,7 @@ class Repositories:
         *arguments: str,
         source: restic.Directory | None = None,
     ) -> restic.Result:
-        with tempfile.TemporaryDirectory(prefix="volume-store-", dir=archive.scratch_directory()) as cache:
-            return restic.Restic(self._settings.restic, repository, cache, source).run(*arguments)
+        return cleanup.run_restic(self._settings.restic, repository, *arguments, source=source)
 
     def _exists(self, name: str) -> bool:
         try:

@@ -25,6 +25,8 @@ from control_plane.lib.s3 import bucket, credentials, signature
 SUBDIRECTORY: Final = "volumes"
 MAX_RESERVED_BYTES: Final = 20 << 30
 """A directory target keeps a tenth of its disk free, up to this, for the datastore. Pods may need more."""
+_MAX_BORROWED_BYTES: Final = 1 << 30
+"""What a prune may take of the reserve."""
 _MAX_RESERVED_SCRATCH_BYTES: Final = 1 << 30
 _UPLOADS: Final = 8
 """Concurrent uploads to object storage, each of which holds a part in memory."""
@@ -60,6 +62,12 @@ class Storage(Protocol):
     def check_free_space(self, size: int) -> None:
         """Raises OSError if ``size`` more bytes of a file would take the reserve of this machine's disk."""
 
+    def spare_bytes(self) -> int:
+        """Returns how much a prune may write."""
+
+    def delete_unfinished_files(self, directory: str) -> None:
+        """Deletes what the writes of a killed process have left."""
+
     def lock(self, volume: str) -> contextlib.AbstractContextManager[object]:
         """Keeps others from changing which copies a volume has: other threads, and processes if possible."""
 
@@ -69,6 +77,11 @@ def read(storage: Storage, name: str) -> bytes:
         return b""
     with storage.open(name, 0, size) as file:
         return file.read(size)
+
+
+def file_name(volume: str, kind: str, file_id: str) -> str:
+    """Returns where one of restic's files is stored."""
+    return "/".join(filter(None, (volume, kind, file_id[:2] if kind == "data" else "", file_id)))
 
 
 class DirectoryStorage:
@@ -124,6 +137,27 @@ class DirectoryStorage:
         _check_free_space(str(self.root), size, MAX_RESERVED_BYTES)
         if disk_reserve.free_bytes(str(self.root)) < max(size, 1):
             raise OSError(errno.ENOSPC, f"the disk of {self.root} is nearly full")
+
+    def spare_bytes(self) -> int:
+        return spare_bytes(str(self.root))
+
+    def delete_unfinished_files(self, directory: str) -> None:
+        for path in (self.root / directory).rglob(".*"):
+            if atomic_write.is_temporary_file(path.name):
+                path.unlink(missing_ok=True)
+
+
+def free_bytes(directory: str) -> int:
+    return shutil.disk_usage(directory).free
+
+
+def spare_bytes(directory: str) -> int:
+    """Returns what a prune may use of a disk. It has to work once uploads have stopped at the reserve."""
+    disk = shutil.disk_usage(directory)
+    unreserved = min(
+        disk.free - min(disk.total // 10, MAX_RESERVED_BYTES), disk_reserve.free_bytes(directory)
+    )
+    return max(unreserved, min(disk.free // 4, disk.total // 100, _MAX_BORROWED_BYTES))
 
 
 def _check_free_space(directory: str, size: int, max_reserved_bytes: int) -> None:
@@ -188,6 +222,12 @@ class BucketStorage:
     def check_free_space(self, size: int) -> None:
         """Object storage says so itself when it is full, but each upload passes through a temporary file."""
         _check_free_space(archive.scratch_directory(), size, _MAX_RESERVED_SCRATCH_BYTES)
+
+    def spare_bytes(self) -> int:
+        return 1 << 50
+
+    def delete_unfinished_files(self, directory: str) -> None:
+        """An object appears only when it is complete."""
 
 
 def create(target: str, store: dict[str, object]) -> Storage:

@@ -18,6 +18,10 @@ from kubeforge.state import local as states
 _PROGRAMS = "/opt/kubeforge/venv/bin"
 _TRANSFER_SECONDS = 6 * 3600.0
 """`ssh.run` allows five times as long in all. restic itself is stopped earlier if it makes no progress."""
+_BRIEF_REQUESTS = (messages.Inspect, messages.ListCopies, messages.Abort, messages.Activate, messages.Retire)
+"""A node that never answers these would keep a transfer unfinished, and so put off its own removal."""
+MAX_DIRECTORIES = 10_000
+"""Of each kind, in one node's reply."""
 
 
 class Unreachable(errors.MachineError):
@@ -26,6 +30,10 @@ class Unreachable(errors.MachineError):
 
 class Failed(errors.ConvergeError):
     """The machine could not carry out the request."""
+
+
+def _invalid(name: str, program: str, reason: str) -> Failed:
+    return Failed(f"{name}: the reply of {program} is invalid: {reason}")
 
 
 class Agents:
@@ -59,7 +67,14 @@ class Agents:
         return self.inventory.settings.backup.target.startswith(bucket.SCHEME)
 
     def ask_node(self, node: str, request: messages.NodeRequest) -> messages.Reply:
-        return self._ask(node, "volume-backup", request)
+        reply = self._ask(node, "volume-backup", request)
+        asked_for = request.volume if isinstance(request, messages.Backup) else ""
+        if any((copy.volume, copy.node) != (asked_for, node) for copy in reply.copies):
+            raise _invalid(node, "volume-backup", "it has a copy that it was not asked for")
+        lists = (reply.volumes, reply.mounted, reply.unfinished, reply.kept, reply.warnings, reply.copies)
+        if max(map(len, lists)) > MAX_DIRECTORIES or reply.inode >> 64:
+            raise _invalid(node, "volume-backup", f"it has over {MAX_DIRECTORIES} entries, or a false inode")
+        return reply
 
     def ask_store(self, machine: str, request: messages.StoreRequest) -> messages.Reply:
         return self._ask(machine, "volume-store", request)
@@ -118,15 +133,13 @@ class Agents:
             raise Unreachable([str(error)], hint=error.hint) from error
 
     def _ask(self, name: str, program: str, request: msgspec.Struct) -> messages.Reply:
-        # The others move data, or may have to wait for a scheduled backup of their volume.
-        is_brief = isinstance(request, messages.Inspect | messages.ListCopies)
-        seconds = ssh.SCRIPT_TIMEOUT_SECONDS if is_brief else _TRANSFER_SECONDS
+        seconds = ssh.SCRIPT_TIMEOUT_SECONDS if isinstance(request, _BRIEF_REQUESTS) else _TRANSFER_SECONDS
         script = f"exec {shlex.quote(f'{_PROGRAMS}/{program}')} --request"
         text = self.run_script(name, script, msgspec.json.encode(request).decode(), seconds)
         try:
             reply = records.decode(text, messages.Reply)
         except msgspec.DecodeError as error:
-            raise Failed(f"{name}: the reply of {program} is invalid: {error}") from error
+            raise _invalid(name, program, str(error)[: records.MAX_TEXT]) from error
         if reply.error:
             raise Failed(f"{name}: {reply.error}")
         return reply

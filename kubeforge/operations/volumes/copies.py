@@ -30,9 +30,15 @@ class Catalog(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     locked: dict[str, str] = {}
     has_foreign_keys: bool = False
+    receivers: frozenset[tuple[str, str]] = frozenset()
 
     def of(self, volume: str) -> list[records.Copy]:
         return [copy for copy in self.copies if copy.volume == volume]
+
+    def may_be_on(self, volume: str, node: str) -> bool:
+        """Return whether the target supports a node's claim to have a volume, or knows nothing about it."""
+        own = self.of(volume)
+        return not own or (volume, node) in self.receivers or any(copy.node == node for copy in own)
 
     def named(self, name: str) -> list[records.Copy]:
         """Return the copies of a PV, or of all volumes that a PVC of this name has had."""
@@ -99,6 +105,12 @@ def read_catalog(agents: agent_calls.Agents, *, imports_keys: bool = False) -> C
         warnings,
         _open_keys(agents, missing_keys, imports=imports_keys),
         bool(missing_keys),
+        frozenset(
+            (volume, node)
+            for reply in replies.values()
+            for volume, nodes in reply.receivers.items()
+            for node in nodes
+        ),
     )
 
 

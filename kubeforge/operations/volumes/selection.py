@@ -235,7 +235,7 @@ def after_cluster_restore(
     volumes, advice, unknown = list[str](), list[str](), set[str]()
     for volume in observed.local_volumes():
         node, own = records.node_of(observed.pvs[volume]), catalog.of(volume)
-        if holders := observed.other_holders(volume):
+        if holders := [name for name in observed.other_holders(volume) if catalog.may_be_on(volume, name)]:
             pv = observed.pvs[volume]
             advice += (
                 f"PVC {records.claim_of(pv)} is on {node} in the backup, but {holder} has files of it. "

@@ -266,7 +266,6 @@ class Runner:
             copy=copy,
             grant=keys.grant(volume_keys.read(self._state)[0], transfer.target, copy.volume, expires),
             size=quantity.value(records.claim_of(item.pv).size),
-            preliminary=is_early and transfer.is_move,
             urgent=transfer.is_move and not is_early,
             mode=mode,
         )
@@ -349,7 +348,11 @@ class Runner:
             for volume in transfer.volumes if has_source else ():
                 is_compared = transfer.is_move and is_proven and not transfer.uses_present_files
                 request = messages.Retire(volume=volume, suffix=record.suffix, delete=is_compared)
-                self._note_kept(source, self._agents.ask_node(source, request).kept)
+                try:
+                    self._note_kept(source, self._agents.ask_node(source, request).kept)
+                except (agent_calls.Unreachable, agent_calls.Failed) as error:
+                    # Unfinished work would let the old node prevent its own removal.
+                    self._reporter.note(f"warning: {error}; it keeps the old files of {volume}")
         if not is_proven:
             return self._write(None)
         self._delete_unwanted(record)

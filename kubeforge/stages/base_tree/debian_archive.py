@@ -18,9 +18,8 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.stages.base_tree import contents, debs
-from kubeforge.stages.bundle import cache
+from kubeforge.stages.bundle import cache, locations
 from kubeforge.stages.provision.local import apt_sources
-from kubeforge.stages.software import downloads
 
 KEYS = ("04b54c3cdca79751b16bc6b5225629df75b188bd", "5e04a1e3223a19a20706e20f9904613d4cce68c6")
 """The fingerprints of Debian 13's archive key and security key. The keys come from the mirror."""
@@ -88,7 +87,8 @@ class Archive:
 
     def _get(self, url: str) -> bytes:
         try:
-            content = downloads.read_start(url, _MAX_DOWNLOAD_BYTES + 1, self._timeout)
+            with locations.open_location(url, self._timeout) as source:
+                content = source.read(_MAX_DOWNLOAD_BYTES + 1)
         except (OSError, ValueError, http.client.HTTPException) as error:
             if isinstance(error, urllib.error.HTTPError):
                 error.close()

@@ -6,7 +6,7 @@ import datetime
 import platform
 import shutil
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 
 import msgspec
@@ -16,7 +16,6 @@ from kubeforge.config import software
 from kubeforge.inventory import model
 from kubeforge.stages.base_tree import build, contents, debian_archive, debs
 from kubeforge.stages.bundle import air_gap, cache
-from kubeforge.stages.software import downloads
 from kubeforge.state import local as states
 
 PYTHON_VERSION = contents.PYTHON_VERSION
@@ -106,7 +105,7 @@ def choose_locks(
     inventory: model.Inventory,
     state: states.ClusterState,
     architectures: Collection[str],
-    progress: downloads.Progress,
+    progress: Callable[[str], None],
     *,
     updates: bool = False,
 ) -> dict[str, Lock]:
@@ -145,7 +144,7 @@ def _patchelf(archive: debian_archive.Archive) -> tuple[str, ...]:
     return build.patchelf_command(root)
 
 
-def build_tree(inventory: model.Inventory, lock: Lock, progress: downloads.Progress) -> Tree:
+def build_tree(inventory: model.Inventory, lock: Lock, progress: Callable[[str], None]) -> Tree:
     """Return a tree from the cache, building it if necessary. Raises: errors.BundleError."""
     if store := air_gap.saved_store(inventory):
         if (tree := _saved_tree(store, lock.architecture)).lock.name != lock.name:
@@ -166,13 +165,13 @@ def build_tree(inventory: model.Inventory, lock: Lock, progress: downloads.Progr
     return Tree(lock, cache.Cache(cache.default_root()).get_or_build("base-tree", lock.name, make))
 
 
-def fetch_tree(inventory: model.Inventory, architecture: str, progress: downloads.Progress) -> Tree:
+def fetch_tree(inventory: model.Inventory, architecture: str, progress: Callable[[str], None]) -> Tree:
     """Return the newest tree. Raises: errors.BundleError."""
     return build_tree(inventory, _newest(inventory, architecture), progress)
 
 
 def kept_tree(
-    inventory: model.Inventory, state: states.ClusterState, lock: Lock, progress: downloads.Progress
+    inventory: model.Inventory, state: states.ClusterState, lock: Lock, progress: Callable[[str], None]
 ) -> Tree:
     """Return the state directory's copy of a tree, creating it if necessary. Raises: errors.BundleError."""
 

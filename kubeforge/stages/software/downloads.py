@@ -9,16 +9,15 @@ import hashlib
 import http.client
 import re
 import urllib.error
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
-from control_plane.lib.tls import trust as tls_trust
 from kubeforge import errors
 from kubeforge.config import software
 from kubeforge.paths import expand_home
 from kubeforge.stages.bundle import cache
+from kubeforge.stages.bundle.locations import open_location as _open_location
 
 Progress = Callable[[str], None]
 LIMIT = 2**30
@@ -62,7 +61,10 @@ def fetch_release(
         failures = []
         for location in candidate_locations(release, settings.mirror, home):
             try:
-                with _open_location(location, timeout) as source, (directory / "file").open("wb") as target:
+                with (
+                    _open_location(location, timeout) as source,
+                    (directory / "file").open("wb") as target,
+                ):
                     actual_checksum = _copy_with_checksum(
                         source,
                         target,
@@ -119,12 +121,6 @@ def published_checksum(release: software.Release, store: cache.Cache, timeout: f
     return (store.get_or_fetch("checksums", url, download, name=name) / "sha256").read_text()
 
 
-def read_start(url: str, max_bytes: int, timeout: float) -> bytes:
-    """Raises: OSError, ValueError, http.client.HTTPException."""
-    with _open_location(url, timeout) as source:
-        return source.read(max_bytes)
-
-
 def _download_hint(release: software.Release) -> str:
     hint = (
         f"set https_proxy if this computer needs one, or put {release.url} into a directory or on a server, "
@@ -133,14 +129,6 @@ def _download_hint(release: software.Release) -> str:
     if release.program in software.Versions.__struct_fields__:
         hint += ". A new cluster needs no downloads if you set software.source: distribution"
     return hint
-
-
-def _open_location(location: str, timeout: float = _TIMEOUT) -> BinaryIO:
-    if "://" not in location:
-        return Path(location).open("rb")
-    opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=tls_trust.client_context()))
-    request = urllib.request.Request(location, headers={"User-Agent": "kubeforge"})
-    return cast(BinaryIO, opener.open(request, timeout=timeout))
 
 
 def _copy_with_checksum(

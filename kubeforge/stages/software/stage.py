@@ -14,7 +14,7 @@ from kubeforge.inventory import clouds, model
 from kubeforge.inventory import upstream as selection
 from kubeforge.paths import expand_home
 from kubeforge.stages.bundle import air_gap, cache
-from kubeforge.stages.software import downloads, packages
+from kubeforge.stages.software import debian_restic, downloads, packages
 from kubeforge.state import local as states
 
 PackagesByMachine = dict[str, dict[str, packages.Package]]
@@ -35,6 +35,8 @@ def package_versions(inventory: model.Inventory) -> dict[str, dict[str, str]]:
             names += ["cni_plugins", *runtime] if selection.components_on_machine(inventory, machine) else []
             names += ["restic"] if settings.backup.volumes and machine.is_node else []
             by_package |= {name: getattr(settings.software.versions, name) for name in names}
+        elif settings.backup.volumes and machine.is_node:
+            by_package["restic"] = debian_restic.VERSION
         result[machine.name] = {name: version.removeprefix("v") for name, version in by_package.items()}
     return result
 
@@ -58,6 +60,8 @@ def fetch_package(
     )
     is_component = name in upstream.COMPONENTS
     arch = software.ARCHITECTURES[architecture]
+    if name == "restic" and settings.software.source == "distribution":
+        return debian_restic.fetch_package(settings.software.debian_mirror, arch, store, progress)
     release = software.Release("kubernetes" if is_component else name, version, arch)
     if not (is_component and settings.upstream.path):
         file = downloads.fetch_release(release, settings.software, inventory_dir, store, progress)

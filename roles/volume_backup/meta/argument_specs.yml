@@ -18,9 +18,9 @@ argument_specs:
         type: path
         default: /var/lib/kubeforge/volumes
       volume_backup_restic_release:
-        description: The package for kubeforge.machine.software. If it is empty, the distribution's restic is installed.
+        description: The package for kubeforge.machine.software.
         type: dict
-        default: {}
+        required: true
       volume_backup_log_verbosity:
         description: The log verbosity, from 0 to 10.
         type: int

@@ -2,7 +2,7 @@
 __volume_backup_config:
   servers: "{{ volume_backup_servers }}"
   path: "{{ volume_backup_path }}"
-  restic: "{{ volume_backup_restic_release.directory ~ '/restic' if volume_backup_restic_release else 'restic' }}"
+  restic: "{{ volume_backup_restic_release.directory }}/restic"
 __volume_backup_unit:
   description: Backup of this node's local volumes
   program: "{{ volume_backup_program }}"

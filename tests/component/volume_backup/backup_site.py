@@ -28,7 +28,7 @@ from kubeforge.state import local as states
 from kubeforge.state import volume_keys
 from tests.component.live_apiserver import RunningServer
 from tests.component.node_storage import storage_node
-from tests.support import waiting
+from tests.support import releases, waiting
 
 NODES = ("n1", "n2")
 Volumes = Callable[..., str]
@@ -71,7 +71,6 @@ class Site:
     """``target`` and ``store`` are those of volume-store's configuration."""
 
     def __init__(self, server: RunningServer, directory: Path, target: str, store: dict[str, Any]) -> None:
-        assert shutil.which("restic"), "install restic"
         self.server, self.directory, self.target = server, directory, target
         self.nodes = {name: storage_node.StorageNode(server, name) for name in NODES}
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -98,9 +97,10 @@ class Site:
         shutil.copy(server.authority.cafile, self.pki / "ca.crt")
         self.store_config = {"address": self.address, "target": target, "store": store, "pki": str(self.pki)}
         self.store_config |= {"kubeconfig": str(server.kubeconfig()), "keep": 2, "schedule": "* * * * *"}
+        self.store_config["restic"] = releases.restic()
         (directory / "store.json").write_text(json.dumps(self.store_config))
         for name, node in self.nodes.items():
-            config = {"servers": [self.address], "path": str(node.volumes)}
+            config = {"servers": [self.address], "path": str(node.volumes), "restic": releases.restic()}
             config |= {"cache": str(node.folder / "cache"), "run_directory": str(node.folder / "run")}
             kubeconfig = server.kubeconfig(f"system:node-storage:{name}", "system:node-storages")
             (node.folder / "backup.json").write_text(json.dumps(config | {"kubeconfig": str(kubeconfig)}))
@@ -160,6 +160,12 @@ class Site:
     def store_pid(self) -> int:
         assert self._store
         return self._store.pid
+
+    def restart_store(self) -> None:
+        if self._store:
+            self._store.kill()
+            self._store.wait()
+        self.wake_store()
 
     def store_command(self) -> list[str]:
         return [

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+import datetime
+import http.client
 from pathlib import Path
 
 import msgspec
 
 from control_plane.api import resources
+from control_plane.client.config import load_kubeconfig
+from control_plane.lib.volume_copies import records
 from control_plane.node.storage.backup import store
 from tests.component.volume_backup.backup_site import Site
 
@@ -29,3 +34,21 @@ def annotate(site: Site, volume: str, annotations: dict[str, str]) -> None:
 
 def repository(site: Site, volume: str) -> Path:
     return Path(site.target, "volumes", volume)
+
+
+def connect(site: Site, user: str) -> contextlib.closing[http.client.HTTPSConnection]:
+    site.wake_store()
+    groups = ("system:node-storages",) if user.startswith("system:node-storage:") else ("system:nodes",)
+    context = load_kubeconfig(str(site.server.kubeconfig(user, *groups))).ssl_context()
+    return contextlib.closing(http.client.HTTPSConnection(site.address, context=context))
+
+
+def status_of(site: Site, user: str, method: str, path: str, body: bytes = b"") -> int:
+    with connect(site, user) as connection:
+        connection.request(method, path, body or None)
+        return connection.getresponse().status
+
+
+def backdate(site: Site, copy: records.Copy, days: int) -> None:
+    old = msgspec.structs.replace(copy, time=copy.time - datetime.timedelta(days=days))
+    (repository(site, copy.volume) / "copies" / copy.id).write_bytes(msgspec.json.encode(old))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import datetime
 import hashlib
-import http.client
 import os
 import socket
 import subprocess
@@ -18,7 +17,6 @@ import msgspec
 import pytest
 
 from control_plane.api import node_credentials, resources
-from control_plane.client.config import load_kubeconfig
 from control_plane.lib.volume_copies import keys, messages, records
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage.backup import copying, disk, store
@@ -28,26 +26,16 @@ from kubeforge.operations.volumes import agents, copies
 from kubeforge.state import volume_keys
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup.backup_site import Site
-from tests.component.volume_backup.shortcuts import annotate, client, node_config, repository
-from tests.support import waiting
-
-
-def connect(site: Site, user: str) -> contextlib.closing[http.client.HTTPSConnection]:
-    site.wake_store()
-    groups = ("system:node-storages",) if user.startswith("system:node-storage:") else ("system:nodes",)
-    context = load_kubeconfig(str(site.server.kubeconfig(user, *groups))).ssl_context()
-    return contextlib.closing(http.client.HTTPSConnection(site.address, context=context))
-
-
-def status_of(site: Site, user: str, method: str, path: str, body: bytes = b"") -> int:
-    with connect(site, user) as connection:
-        connection.request(method, path, body or None)
-        return connection.getresponse().status
-
-
-def backdate(site: Site, copy: records.Copy, days: int) -> None:
-    old = msgspec.structs.replace(copy, time=copy.time - datetime.timedelta(days=days))
-    (repository(site, copy.volume) / "copies" / copy.id).write_bytes(msgspec.json.encode(old))
+from tests.component.volume_backup.shortcuts import (
+    annotate,
+    backdate,
+    client,
+    connect,
+    node_config,
+    repository,
+    status_of,
+)
+from tests.support import releases, waiting
 
 
 def test_copy_is_encrypted_incremental_and_recorded_on_the_pv(site: Site) -> None:
@@ -68,7 +56,8 @@ def test_manuals_commands_read_a_repository_without_kubeforge(site: Site, tmp_pa
     manual = (Path(__file__).parents[3] / "docs/volume-backups.md").read_text()
     commands = manual.partition("To read a repository without KubeForge:\n\n")[2].partition("\n\n")[0]
     (tmp_path / "passphrase").write_text("correct horse")
-    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(tmp_path)}
+    path = f"{Path(sys.executable).parent}:{Path(releases.restic()).parent}"
+    environment = {"PATH": f"{path}:{os.environ['PATH']}", "HOME": str(tmp_path)}
     environment |= {"pv": copy.volume, "ANSIBLE_VAULT_PASSWORD_FILE": str(tmp_path / "passphrase")}
     result = subprocess.run(
         ["sh", "-ec", commands], cwd=site.target, env=environment, input="", capture_output=True, text=True

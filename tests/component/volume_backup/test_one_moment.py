@@ -26,7 +26,7 @@ from tests.component.node_storage import storage_node
 from tests.component.volume_backup import pods
 from tests.component.volume_backup.backup_site import Site
 from tests.component.volume_backup.shortcuts import annotate, client, node_config, repository
-from tests.support import volume_changes, waiting
+from tests.support import releases, volume_changes, waiting
 
 #: Counts in one file through mmap and then in another with write, so the first is ahead by one at most.
 COUNTER = """
@@ -68,7 +68,16 @@ def assert_one_moment(directory: Path, name: str = "count") -> None:
 def restored(site: Site, copy: records.Copy, target: Path) -> Path:
     """Uses restic alone, because a copy must be an ordinary snapshot."""
     environment = os.environ | {"RESTIC_PASSWORD": client(site, "n1").open(copy.volume).password}
-    command = ["restic", "--no-cache", "-r", repository(site, copy.volume), "restore", copy.id, "-t", target]
+    command = [
+        releases.restic(),
+        "--no-cache",
+        "-r",
+        repository(site, copy.volume),
+        "restore",
+        copy.id,
+        "-t",
+        target,
+    ]
     subprocess.run(command, env=environment, check=True)
     return target / disk.DATA
 

@@ -15,7 +15,7 @@ import pytest
 
 from control_plane.lib.volume_copies import messages, records
 from control_plane.services.volume_store import __main__ as volume_store
-from control_plane.services.volume_store import handover
+from control_plane.services.volume_store import repositories
 from kubeforge import errors
 from kubeforge.cli import common, volume_actions
 from kubeforge.operations.volumes import agents, copies, evacuation, listing
@@ -135,7 +135,7 @@ def test_copies_move_to_a_machine_that_stays_despite_a_kill(
     with pytest.raises(Killed):
         move(local)
     assert evacuation.assess(local, [OLD]) == evacuation.Assessment(stranded=(stranded,))
-    incoming = Path(site.target, "volumes", handover.INCOMING)
+    incoming = Path(site.target, "volumes", repositories.INCOMING)
     pack = max(incoming.rglob("data/*/*"), key=lambda path: path.stat().st_size)
     pack.write_bytes(bytes(pack.stat().st_size + 1))
     files = local.ask_store(OLD, messages.ListFiles(volume=volume)).files

@@ -122,13 +122,12 @@ class Disk:
 
 
 def mount_points(name: str) -> frozenset[str]:
-    """Returns where a volume or one of its subdirectories is mounted."""
-    return frozenset(point for root, point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/")
+    return directories.mount_points(name)
 
 
 def mounted_volumes() -> tuple[str, ...]:
     """This includes volumes whose directory was deleted under a running pod."""
-    parts = {part for root, _ in mounts.iter_mount_roots() for part in root.split("/")}
+    parts = {part for root, _ in directories.whole_mounts() for part in root.split("/")}
     return tuple(sorted(part for part in parts if re.fullmatch(records.VOLUME_PATTERN, part)))
 
 

@@ -20,9 +20,6 @@ from control_plane.node.storage.backup import contents
 from control_plane.node.storage.backup import disk as disks
 from control_plane.node.storage.backup import store as stores
 
-_SPARSE_SINCE: Final = (0, 15)
-_INCREMENTAL_SINCE: Final = (0, 17)
-_ATTRIBUTE_FILTERS_SINCE: Final = (0, 18)
 _NODE_ATTRIBUTES: Final = ("security.selinux", "security.SMACK64*", "security.ima", "security.evm")
 """The node's kernel sets these, and does not let restic remove those that the copy lacks."""
 _SMALLEST_HOLE_BYTES: Final = 1 << 20
@@ -37,11 +34,6 @@ def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stag
         return 0
     if request.mode == "replace":
         _discard(disk, request.volume)
-    is_incremental = program.version >= _INCREMENTAL_SINCE
-    if not is_incremental:
-        if request.preliminary:
-            return 0
-        safe_remove.remove_tree(staging)
     os.makedirs(staging, mode=0o700, exist_ok=True)
     _remove_sparse_files(staging)
     directories.VolumeDirectories(disk.path).apply_quota(os.path.basename(staging), staging, request.size)
@@ -50,13 +42,10 @@ def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stag
         if not disk.free_bytes():
             raise VolumeError(f"the disk of {disk.path} is nearly full; free some space, or use another node")
 
-    excluded = _NODE_ATTRIBUTES if program.version >= _ATTRIBUTE_FILTERS_SINCE else ()
     # Without a lock, this needs no write access, and the lock of a dead machine cannot delay it.
     program.run(
-        *("restore", request.copy.id, "--no-lock", f"--target={disks.DATA}"),
-        *(["--sparse"] if program.version >= _SPARSE_SINCE else []),
-        *(["--delete"] if is_incremental else []),
-        *(f"--exclude-xattr={name}" for name in excluded),
+        *("restore", request.copy.id, "--no-lock", f"--target={disks.DATA}", "--sparse", "--delete"),
+        *(f"--exclude-xattr={name}" for name in _NODE_ATTRIBUTES),
         prepare=disk.confinement(staging, read_only=False),
         tick=check_free_space,
     )

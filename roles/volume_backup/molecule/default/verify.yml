@@ -11,5 +11,5 @@
         or '*-*-* 00:00:00 UTC' not in __timer.status.TimersCalendar
 
     - name: Check that restic runs
-      ansible.builtin.command: restic version
+      ansible.builtin.command: "{{ volume_backup_restic_release.directory }}/restic version"
       changed_when: false

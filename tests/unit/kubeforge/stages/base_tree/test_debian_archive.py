@@ -13,13 +13,16 @@ import pysequoia
 import pytest
 
 from kubeforge import errors
+from kubeforge.config import backups, schema, software
 from kubeforge.stages.base_tree import build, debian_archive, debs
 from kubeforge.stages.base_tree import stage as base_tree
-from kubeforge.stages.bundle import cache
+from kubeforge.stages.bundle import air_gap, cache
+from kubeforge.stages.software import stage as software_stage
 from kubeforge.state import local as states
 from tests.support.releases import serve_directory
 
 DEBIAN, STRANGER = (pysequoia.Tsk.generate(f"{name} <{name}@example.com>") for name in ("debian", "stranger"))
+AMD64_PROGRAM = b"\x7fELF".ljust(18, b"\0") + bytes([62])
 NOW = datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC)
 
 
@@ -54,6 +57,7 @@ class Mirror:
         for name, version in (versions | {"debian-archive-keyring": "1"}).items():
             content = deb(
                 {"./usr/share/keyrings/debian-archive-keyring.pgp": keys, f"./{name}-{version}": b""}
+                | ({"./usr/bin/restic": AMD64_PROGRAM} if name == "restic" else {})
             )
             (root / f"{name}_{version}.deb").write_bytes(content)
             index += f"Package: {name}\nVersion: {version}\nDepends: adduser, libssl3 (>= 3) | other\n"
@@ -189,3 +193,20 @@ def test_versions_are_ordered_as_by_dpkg():
         assert debs.is_newer(newer, older) and not debs.is_newer(older, newer)
         assert subprocess.run(["dpkg", "--compare-versions", older, "lt", newer]).returncode == 0
     assert not debs.is_newer("0:1.00-0", "1.0")
+
+
+def test_restic_comes_from_debian_once_and_is_saved_for_an_air_gap(mirror, tmp_path):
+    mirror.publish("trixie", {"restic": "0.18.0-1", "libssl3": "3.5.1-1"})
+    settings = schema.ClusterSettings(
+        name="test",
+        software=software.SoftwareSettings(debian_mirror=mirror.url),
+        backup=backups.BackupSettings(schedule="1d", volumes=True),
+    )
+    inventory = SimpleNamespace(settings=settings, path=tmp_path / "inventory.yml")
+    recording = air_gap.RecordingStore(cache.default_root(), tmp_path / "scratch")
+    package = software_stage.fetch_package(inventory, "restic", "0.18.0", "x86_64", str, recording)
+    with tarfile.open(package.archive) as archive:
+        assert archive.extractfile("restic").read() == AMD64_PROGRAM
+    assert [path.read_bytes() for path in recording.files.values()] == [AMD64_PROGRAM]
+    mirror.publish("trixie", {}, key=STRANGER)
+    assert software_stage.fetch_package(inventory, "restic", "0.18.0", "x86_64", str) == package

@@ -69,6 +69,8 @@ def test_restic_is_unpacked_from_its_compressed_executable_for_volume_backups_on
     settings = {"source": "upstream", "mirror": ".", "checksums": checksums}
     cluster = inventory(software=settings, backup={"schedule": "1d", "volumes": True})
     assert stage.package_versions(cluster)["w1"]["restic"] == release.version
+    default = inventory(software={}, backup={"schedule": "1d", "volumes": True})
+    assert stage.package_versions(default)["w1"] == {"restic": "0.18.0"}
     assert "restic" not in stage.package_versions(inventory(software=settings))["w1"]
     package = stage.fetch_package(cluster, "restic", release.version, platform.machine(), str)
     with tarfile.open(package.archive) as tar:

@@ -62,7 +62,8 @@ def check_version(program: str, version: str) -> None:
 def collect_directory_references(root: str) -> str:
     """Return text that names every directory in use. Old containerd shims find runc through their PATH."""
     files = [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/systemd/system/*.service")]
-    files += [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/containerd/config.toml")]
+    for name in ("etc/containerd/config.toml", "etc/kubernetes/volume-backup.json"):
+        files += [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/{name}")]
     contents = []
     roots = (root, os.path.realpath(root))  # /opt may be a symlink, which /proc resolves.
     for link in (*glob.glob("/proc/[0-9]*/exe"), *glob.glob("/opt/cni/bin/*")):
