@@ -92,8 +92,11 @@ def judge(settings: backups.BackupSettings, views: Sequence[scheduled.View], kno
         if (found := view.found) is None:
             continue
         if problem := scheduled.find_problem(settings, view.machine, found):
-            subject = problem if found.error else problem[0].upper() + problem[1:]
-            problems.append(f"{subject}. To back up now, run: kubeforge up")
+            problems.append(
+                f"{problem}. Check backup.target, and that the machine can reach it."
+                if found.error
+                else f"{problem[0].upper()}{problem[1:]}. To back up now, run: kubeforge up"
+            )
         if found.manifest and (unreadable := known.undecryptable(found.manifest.samples.items())):
             problems.append(
                 f"No key in the state directory decrypts {unreadable[0]} in the newest backup, {found.file}. "
