@@ -124,7 +124,7 @@ def remove(
             active_session.publish(cluster_inventory.settings.name, new=False)
             if removed_names or any(member.roles != ("workers",) for member in to_remove):
                 running = applied.as_applied(connected_inventory, state)
-                warnings = [*warnings, *scheduled.back_up_after_change(running, state, view.step)]
+                warnings = (*warnings, *scheduled.back_up_after_change(running, state, view.step))
     for warning in warnings:
         common.console.print(f"warning: {warning}", markup=False, soft_wrap=True)
     if removed_names:

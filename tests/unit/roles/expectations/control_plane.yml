@@ -284,3 +284,22 @@ HAProxy closes connections only to a failing server, and only if another is read
     hard-stop-after 1h
     option clitcpka
     option srvtcpka
+control-plane machines are backed up by default:
+  default/cp1 cluster-backup.timer: |
+    OnCalendar=*-*-* 3:30:00 UTC
+    Persistent=true
+    state=started
+    WantedBy=timers.target
+  examples/cp1 cluster-backup: |
+    Type=oneshot
+    Restart=no
+    UMask=0077
+    --kubeconfig=/etc/kubernetes/admin.conf
+    --sealed-keys=/etc/kubernetes/pki/backup-keys.vault
+    --etcd-servers=https://10.94.0.11:2379
+    --etcd-cafile=/etc/kubernetes/pki/etcd/ca.crt
+    --etcd-certfile=/etc/kubernetes/pki/apiserver-etcd-client.crt
+    --etcd-keyfile=/etc/kubernetes/pki/apiserver-etcd-client.key
+  examples/cp1 /etc/kubernetes/pki/backup-keys.vault: file 0600 root
+  examples/w1 roles: no cluster_backup
+  ha/cp2 /etc/kubernetes/pki/backup-keys.vault /etc/kubernetes/pki/backup-store.json: absent

@@ -435,24 +435,7 @@ pki.leaf_lifetime:
 pki.renew_before:
   examples/w1 kubeforge-renewal: --renew-before=1728000
 backup.schedule:
-  examples/cp1 cluster-backup.timer: |
-    OnCalendar=*-2-29 3:0:00 UTC
-    Persistent=true
-    state=started
-    WantedBy=timers.target
-  examples/cp1 cluster-backup: |
-    Type=oneshot
-    Restart=no
-    UMask=0077
-    --kubeconfig=/etc/kubernetes/admin.conf
-    --sealed-keys=/etc/kubernetes/pki/backup-keys.vault
-    --etcd-servers=https://10.94.0.11:2379
-    --etcd-cafile=/etc/kubernetes/pki/etcd/ca.crt
-    --etcd-certfile=/etc/kubernetes/pki/apiserver-etcd-client.crt
-    --etcd-keyfile=/etc/kubernetes/pki/apiserver-etcd-client.key
-  examples/cp1 /etc/kubernetes/pki/backup-keys.vault: file 0600 root
-  examples/w1 roles: still no cluster_backup
-  ha/cp2 /etc/kubernetes/pki/backup-keys.vault /etc/kubernetes/pki/backup-store.json: absent
+  examples/cp1 cluster-backup.timer: OnCalendar=*-2-29 3:0:00 UTC
 backup.volumes software.versions.restic:
   upstream/w1 kubeforge-volume-backup.timer: |
     OnCalendar=*-*-* 0,6,12,18:0:00 UTC
@@ -476,7 +459,7 @@ backup.target:
   examples/cp1 cluster-backup: |
     --target=s3://walk/backups
     --store-config=/etc/kubernetes/pki/backup-store.json
-  ha/cp2 cluster-backup: --target=/var/backups/kubeforge
+  ha/cp2 cluster-backup: still --target=/var/backups/kubeforge
 backup.s3.endpoint backup.s3.region backup.s3.path_style backup.s3.access_key backup.s3.secret_key backup.s3.ca:
   examples/cp1 /etc/kubernetes/pki/backup-store.json: |
     endpoint=https://10.94.0.2:19000

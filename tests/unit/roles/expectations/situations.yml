@@ -3,7 +3,7 @@
 roles run in the order of their dependencies:
   default/w1 roles: "[base python_services cni containerd kube_network kubelet kube_proxy renewal node_storage]"
   ha/cp2 roles: "[base etcd python_services kube_apiserver keepalived haproxy kube_scheduler kube_controller_manager cni ...]"
-  default/cp1 roles: "[... renewal node_storage cluster_dns metrics_server]"
+  default/cp1 roles: "[... renewal node_storage cluster_dns metrics_server cluster_backup]"
   upstream/e1 roles: "[base etcd]"
   upstream/lb1 roles: "[base haproxy]"
 machines without pods get nothing for them:
