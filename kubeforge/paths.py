@@ -29,8 +29,13 @@ def home() -> str:
 @functools.cache
 def _temporary_home() -> str:
     directory = tempfile.mkdtemp(prefix="kubeforge-home-")
-    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    atexit.register(remove_cache, directory)
     return directory
+
+
+def remove_cache(directory: str | Path) -> None:
+    """Delete as much as possible of a directory that can be created again."""
+    shutil.rmtree(directory, ignore_errors=True)  # noqa: TID251
 
 
 def cache_root() -> Path:

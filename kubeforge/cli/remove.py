@@ -28,6 +28,10 @@ from kubeforge.workflows.decisions.consent import Consent
 from kubeforge.workflows.decisions.model import Plan
 
 
+class _UnfinishedTransfer(errors.StateError):
+    """A machine cannot be removed while it may have half of a volume's move."""
+
+
 def _accepts_offer_to_move(inventory: model.Inventory, state: states.ClusterState, names: list[str]) -> bool:
     try:
         at_risk = volume_losses.find(state, names) if inventory.settings.backup.volumes else []
@@ -91,7 +95,7 @@ def remove(
     with common.working(cluster_inventory, state, "remove") as active_session:
         try:
             plan = _decide(connected_inventory, state, names, given, force=force)
-        except data_loss.Refused as refusal:
+        except (data_loss.Refused, _UnfinishedTransfer) as refusal:
             if force:
                 _revoke_despite(refusal, connected_inventory, state, names, yes=yes)
             raise
@@ -151,6 +155,10 @@ def _decide(
     # An interrupted run may have left nothing to do but to publish the state.
     removed_names = stage.already_removed(inventory, state, names)
     leaving = stage.find_members(inventory, state, [name for name in names if name not in removed_names])
+    try:
+        journal.require_allowed(state, journal.MACHINE_REMOVAL)
+    except errors.StateError as error:
+        raise _UnfinishedTransfer(error.message, hint=f"{guard.UNCHANGED}; {error.hint}") from error
     stage.require_remaining_datastore(state, leaving)
     plan = decision.decide_removal(inventory, leaving, force=force, moves_volumes=moves_volumes)
     flags = [*(["--force"] if force else []), *(["--move-volumes"] if moves_volumes else [])]

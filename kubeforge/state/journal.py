@@ -29,13 +29,12 @@ UP = "kubeforge up"
 NEW_ROTATION, CONVERGE = "new rotation", "converge"
 """Parts of commands: a rotation that could wait, and a run of the stages that is no step of a migration."""
 MACHINE_REMOVAL, WORKING_API = "machine removal", "working API"
-"""A removal by `up` or `watch`, and a `restore` or `rollback` that is not needed to get the API back."""
+"""Any removal of a machine, and a `restore` or `rollback` that is not needed to get the API back."""
 _WAITS_FOR: Mapping[str, Collection[str]] = {
     "adopt": (),
     "backup": (),
     "state": (),
     "doctor": (MIGRATION,),
-    "remove": (ADOPTION, VOLUMES),
     "rollback": (ADOPTION, MIGRATION),
     "rotate": (ADOPTION, MIGRATION),
     NEW_ROTATION: (REMOVAL, RESTORE, ROLLOUT),

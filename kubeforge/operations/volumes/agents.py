@@ -18,7 +18,7 @@ from kubeforge.state import local as states
 _PROGRAMS = "/opt/kubeforge/venv/bin"
 _TRANSFER_SECONDS = 6 * 3600.0
 """`ssh.run` allows five times as long in all. restic itself is stopped earlier if it makes no progress."""
-_BRIEF_REQUESTS = (messages.Inspect, messages.ListCopies, messages.Abort, messages.Activate, messages.Retire)
+_BRIEF_REQUESTS = (messages.Inspect, messages.ListCopies, messages.Abort, messages.Activate, messages.Retire)  # noqa: TID251
 """A node that never answers these would keep a transfer unfinished, and so put off its own removal."""
 MAX_DIRECTORIES = 10_000
 """Of each kind, in one node's reply."""

@@ -14,7 +14,7 @@ from control_plane.lib.volume_copies import keys, messages, records
 from kubeforge import api_session, errors, fan_out
 from kubeforge.inventory import model
 from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import listing
+from kubeforge.operations.volumes import deletion, listing
 from kubeforge.state import encryption, journal, volume_keys
 
 Progress = Callable[[str, str], None]
@@ -208,7 +208,7 @@ def delete(agents: agent_calls.Agents, volumes: Collection[str]) -> None:
     for machine in agents.stores:
         try:
             for volume in volumes:
-                agents.ask_store(machine, messages.DeleteCopies(volume=volume))
+                deletion.delete_copies(agents, machine, volume)
         except (agent_calls.Unreachable, agent_calls.Failed) as error:
             if machine not in agents.leaving:
                 failures.append(error)

@@ -20,7 +20,14 @@ from control_plane.client import rest
 from control_plane.lib.volume_copies import keys, messages, records
 from kubeforge import api_session, errors, fan_out, progress, waiting
 from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import disruption, opted_out, rebinding, selection, transfer_record
+from kubeforge.operations.volumes import (
+    deletion,
+    disruption,
+    opted_out,
+    rebinding,
+    selection,
+    transfer_record,
+)
 from kubeforge.operations.volumes.planning import Item, Transfer
 from kubeforge.operations.volumes.transfer_record import Record
 from kubeforge.stages.builtin_objects import recovery
@@ -347,9 +354,11 @@ class Runner:
                 self._reporter.note(f"warning: {warning}")
             for volume in transfer.volumes if has_source else ():
                 is_compared = transfer.is_move and is_proven and not transfer.uses_present_files
-                request = messages.Retire(volume=volume, suffix=record.suffix, delete=is_compared)
                 try:
-                    self._note_kept(source, self._agents.ask_node(source, request).kept)
+                    reply = deletion.retire(
+                        self._agents, source, volume, record.suffix, is_compared=is_compared
+                    )
+                    self._note_kept(source, reply.kept)
                 except (agent_calls.Unreachable, agent_calls.Failed) as error:
                     # Unfinished work would let the old node prevent its own removal.
                     self._reporter.note(f"warning: {error}; it keeps the old files of {volume}")

@@ -8,7 +8,6 @@ import hashlib
 import http.client
 import lzma
 import re
-import shutil
 import tarfile
 import urllib.error
 from collections.abc import Iterable, Iterator
@@ -16,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, paths
 from kubeforge.stages.base_tree import contents, debs
 from kubeforge.stages.bundle import cache, locations
 from kubeforge.stages.provision.local import apt_sources
@@ -133,7 +132,7 @@ class Archive:
         try:
             text = (pysequoia.verify(bytes=signed, store=lambda _: keys).bytes or b"").decode()
         except RuntimeError as error:
-            shutil.rmtree(keyring, ignore_errors=True)  # A fingerprint does not cover the subkeys that sign.
+            paths.remove_cache(keyring)  # A fingerprint does not cover the subkeys that sign.
             raise errors.BundleError(f"{url} does not have Debian's signature", hint=_HINT) from error
         fields = debs.parse_stanza(text)
         if fields.get("Codename") != suite:

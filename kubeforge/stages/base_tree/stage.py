@@ -195,7 +195,7 @@ def write_locks(state: states.ClusterState, locks: Mapping[str, Lock], *, keeps_
     wanted = {state.root / cache.entry_name(_KEPT_DIRECTORY, lock.name) for lock in merged.values()}
     for manifest in state.root.glob(f"{_KEPT_DIRECTORY}/*/{_MANIFEST}"):
         if manifest.parent not in wanted:
-            shutil.rmtree(manifest.parent)
+            shutil.rmtree(manifest.parent)  # noqa: TID251  (a cache)
 
 
 def update_notes(

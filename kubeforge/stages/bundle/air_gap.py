@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import shutil
 import stat
 import time
 from collections.abc import Callable, Iterator
@@ -19,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from kubeforge import __version__, errors
+from kubeforge import __version__, errors, paths
 from kubeforge.config import software
 from kubeforge.inventory import model
 from kubeforge.paths import expand_home
@@ -162,17 +161,17 @@ def _ensure_unpacked(
         os.utime(directory)
         return
     partial = directory.with_name(_PARTIAL)
-    shutil.rmtree(partial, ignore_errors=True)  # from a run that was killed
+    paths.remove_cache(partial)  # from a run that was killed
     _remove_unused(directory.parent)
     try:
         (partial / _FILES).mkdir(parents=True)
         reader.verify(partial / _FILES)
         stamp = _Stamp(source, _file_statuses(partial / _FILES))
         states.write_atomic(partial / _STAMP, msgspec.json.encode(stamp))
-        shutil.rmtree(directory, ignore_errors=True)
+        paths.remove_cache(directory)
         partial.rename(directory)
     finally:
-        shutil.rmtree(partial, ignore_errors=True)
+        paths.remove_cache(partial)
 
 
 def _file_statuses(directory: Path) -> dict[str, tuple[int, int]]:
@@ -187,7 +186,7 @@ def _file_statuses(directory: Path) -> dict[str, tuple[int, int]]:
 def _remove_unused(root: Path) -> None:
     for directory in root.iterdir():
         if directory.is_dir() and time.time() - directory.stat().st_mtime > UNUSED_SECONDS:
-            shutil.rmtree(directory, ignore_errors=True)
+            paths.remove_cache(directory)
 
 
 @contextlib.contextmanager

@@ -82,7 +82,7 @@ class Cache:
                 if not directory.is_dir():
                     raise
         finally:
-            shutil.rmtree(temp_dir, ignore_errors=True)
+            paths.remove_cache(temp_dir)
         return directory
 
 

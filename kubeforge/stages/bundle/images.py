@@ -170,7 +170,7 @@ def _fetch_package(name: str) -> Path | None:
     if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
         return None
     directory = Path(tempfile.mkdtemp(prefix="kubeforge-"))
-    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    atexit.register(paths.remove_cache, directory)
     directory.chmod(0o755)
     if not _run_apt(["apt-get", "download", name], directory):
         return None

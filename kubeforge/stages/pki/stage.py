@@ -511,7 +511,7 @@ class _PkiReconciler:
                 continue
             self._record_change(tree.name, "", "remove", "the machine was removed from the inventory")
             if not self.dry_run:
-                states.remove_tree(tree)
+                states.remove_tree(tree)  # noqa: TID251  (the certificates of a removed machine)
 
 
 def _read_pair(certificate: Path, key: Path) -> certificates.Pair | None:

@@ -289,7 +289,7 @@ class Adoption:
             state.root / "lock",
         }:
             if path.is_dir():
-                states.remove_tree(path)
+                states.remove_tree(path)  # noqa: TID251  (the original cluster has its keys again)
             else:
                 path.unlink()
         state.adoption_file.unlink()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import __version__, errors
+from kubeforge import __version__, errors, paths
 from kubeforge.config import software
 from kubeforge.inventory import model
 from kubeforge.operations.images import registry
@@ -122,11 +122,11 @@ def _scratch_directory(target: Path) -> Iterator[Path]:
         except BlockingIOError as error:
             raise errors.BundleError(f"another command is saving {target}", hint="wait for it") from error
         try:
-            shutil.rmtree(directory / "work", ignore_errors=True)
+            paths.remove_cache(directory / "work")
             (directory / "work").mkdir()
             yield directory / "work"
         finally:
-            shutil.rmtree(directory, ignore_errors=True)
+            paths.remove_cache(directory)
     finally:
         os.close(descriptor)
 

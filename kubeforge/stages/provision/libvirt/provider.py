@@ -257,7 +257,7 @@ class LibvirtProvider:
                 f"keeping the storage pool {hypervisor.owner.network_and_pool_name} "
                 f"for {', '.join(foreign_volumes)}",
             )
-        states.remove_tree(self._machines_dir)
+        states.remove_tree(self._machines_dir)  # noqa: TID251  (for `down`)
 
     def power_off(self, name: str) -> None:
         """Cut the VM's power."""

@@ -204,7 +204,7 @@ class LocalProvider:
                 cgroups.remove(podman_containers.container_name(self.cluster_name, port.machine))
             network.remove_bridge(self.network)
         host_kernel.revert_kernel_changes()
-        shutil.rmtree(self.machines_dir, ignore_errors=True)
+        shutil.rmtree(self.machines_dir, ignore_errors=True)  # noqa: TID251  (for `down`)
 
     def _remove_machine(self, container: podman_containers.Container, progress: interface.Progress) -> None:
         progress(container.machine, "removing")

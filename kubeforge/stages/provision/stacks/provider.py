@@ -340,7 +340,7 @@ class StackProvider:
         if self.exists():
             retained_type = getattr(self._stack_module, "HOLDS_DISKS", "") if marker.exists() else ""
             self._stack(()).destroy(report_progress, stays=retained_type)
-        shutil.rmtree(self.directory, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)  # noqa: TID251  (for `down`)
 
     def power_off(self, name: str) -> None:
         """Fail, because cloud machines are stopped with the cloud's own tools."""
