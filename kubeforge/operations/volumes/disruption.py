@@ -66,12 +66,9 @@ def assess(state: states.ClusterState, observed: Observed, transfers: Sequence[T
     effects = assessment.assess(state, None, model.Disruption(transferred=transferred))
     shared = dict(item for transfer in stopping for item in _stopped_together(transfer, observed, effects))
     problems = [*map(report.describe, effects.blockers), *shared.values(), *filter(None, [effects.failure])]
-    losses = [
-        f"data is lost: {report.describe_loss(loss)}" for loss in effects.data if loss.type != "emptyDir"
-    ]
     return Harm(
         report.bounded(problems),
-        report.bounded([*losses, *map(report.clip, effects.notes)]),
+        [*guard.describe_data(effects.data), *report.bounded([*map(report.clip, effects.notes)])],
         frozenset(shared)
         | {effect.uid for effect in effects.blockers if not effect.reason.endswith(evictions.BINDING_PDB)},
         guard.is_held_by_pdb(effects),
