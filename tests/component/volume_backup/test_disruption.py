@@ -57,6 +57,12 @@ class App:
             lambda api: api.create(resource, {"metadata": {"name": self.name}, "spec": spec}, "default")
         )
 
+    def back_up(self, number: int) -> None:
+        """The simulated pods cannot be frozen."""
+        name, patch = self.claims[number], {"metadata": {"annotations": {records.MODE: "live"}}}
+        self._site.api(lambda api: api.patch(resources.PERSISTENT_VOLUME_CLAIMS, name, patch, "default"))
+        self._site.back_up(self._site.pvc(name)["spec"]["volumeName"])
+
     def _count(self, names: set[str]) -> int:
         return sum(name.startswith(f"{self.name}-") for name in names)
 
@@ -88,7 +94,7 @@ def test_pod_that_its_stateful_set_would_not_recreate_stops_only_with_consent(
     site: Site, pods: simulated_pods.Pods, volumes: Volumes, command: str
 ) -> None:
     app = App(site, pods, 3)
-    site.back_up(site.pvc(app.claims[1])["spec"]["volumeName"])
+    app.back_up(1)
     pods.broken.add(f"{app.name}-0")
     app.wait_for(2)
     command = f"{command.format(app.claims[1])} --yes"
@@ -165,7 +171,7 @@ def test_restore_is_refused_if_the_pod_could_not_return_to_its_cordoned_node(
     site: Site, pods: simulated_pods.Pods, volumes: Volumes
 ) -> None:
     app = App(site, pods, 1)
-    site.back_up(site.pvc(app.claims[0])["spec"]["volumeName"])
+    app.back_up(0)
     site.api(lambda api: api.patch(resources.NODES, "n1", {"spec": {"unschedulable": True}}))
     try:
         assert "is cordoned" in volumes(f"restore {app.claims[0]} --yes", expect=4)
