@@ -10,10 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from control_plane.lib.volume_copies import records
 from kubeforge.stages.provision.local import network
 from kubeforge.state import encryption
 from tests.e2e.cluster import Cluster, Object, container, copy_inventory, workload
-from tests.support import minio, releases
+from tests.support import minio
 from tests.volumes import database
 
 NAME, PREFIX = "moments", "10.90.57"
@@ -28,20 +29,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     machines = network.Network(cluster=NAME, subnet=f"{PREFIX}.0/24")
     database.write_image(directory / "postgres.tar")
     inventory = copy_inventory("single.yml", name=NAME, network=f"{PREFIX}.0/24")
-    inventory["all"]["vars"]["kubeforge"]["datastore"] = "etcd"
-    hosts = {f"node{number}": {"ansible_host": f"{PREFIX}.1{number}"} for number in (1, 2, 3)}
+    hosts = {f"cp{number}": {"ansible_host": f"{PREFIX}.1{number}"} for number in (1, 2, 3)}
     inventory["all"]["children"]["control_plane"] = {"hosts": hosts}
+    inventory["all"]["vars"]["kubeforge"] |= {"datastore": "etcd", "api": {"vip": f"{PREFIX}.10"}}
     network.ensure_bridge(machines)
     with (
         minio.serve(directory / "minio", machines.gateway) as s3,
-        releases.software_settings() as software,
         pytest.MonkeyPatch.context() as environment,
     ):
         backup = {"schedule": "0 3 1 1 *", "target": f"s3://{minio.BUCKET}/test", "s3": s3, "volumes": True}
         images = {"archives": ["postgres.tar"]}
-        inventory["all"]["vars"]["kubeforge"] |= {"backup": backup, "software": software, "images": images}
+        inventory["all"]["vars"]["kubeforge"] |= {"backup": backup, "images": images}
         environment.setenv(encryption.PASSPHRASE_VARIABLE, "correct horse")
-        new_cluster = Cluster(directory, NAME, inventory)
+        new_cluster = Cluster(directory, NAME, inventory, mirror=True)
         try:
             new_cluster.up()
             yield new_cluster
@@ -65,7 +65,7 @@ def check_copy(cluster: Cluster, name: str, port: int, transactions: int) -> int
         source = {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": name}
         stateful_set["spec"]["volumeClaimTemplates"][0]["spec"]["dataSource"] = source
     cluster.apply(stateful_set, service, namespace="default")
-    client = database.Client(cluster.addresses["node1"], port)
+    client = database.Client(cluster.addresses["cp1"], port)
     found = client.count_transactions()
     assert found >= transactions > 0
     client.check_balances()
@@ -77,15 +77,15 @@ def check_copy(cluster: Cluster, name: str, port: int, transactions: int) -> int
 
 def test_default_backups_and_snapshots_of_postgresql_under_pgbench_are_whole(cluster: Cluster) -> None:
     cluster.apply(*database.objects(), namespace="default")
-    client, committed, copy_ids = database.Client(cluster.addresses["node1"]), {}, {}
+    client, committed, copy_ids = database.Client(cluster.addresses["cp1"]), {}, {}
     with client.pgbench():
         for number in range(COPIES):
             client.query("checkpoint")  # Then a copy cannot rely on the log to repair its tables.
             committed[f"backup-{number}"] = max(1, client.count_transactions())
             cluster.kubeforge("volumes backup", seconds=600)
-            (volume,) = json.loads(cluster.kubeforge("volumes list", "-o", "json").stdout)["volumes"]
-            assert volume["last_copy"]["crash_consistent"]
-            copy_ids[f"backup-{number}"] = volume["last_copy"]["id"]
+            copy = records.last_copy_of(cluster.get("pv")["items"][0])
+            assert copy and copy.consistency == "paused"
+            copy_ids[f"backup-{number}"] = copy.id
             committed[f"snapshot-{number}"] = client.count_transactions()
             snapshot(cluster, f"snapshot-{number}")
             print(f"made the copies number {number}", flush=True)
