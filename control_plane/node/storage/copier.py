@@ -350,7 +350,8 @@ def _hard_link_directory(target: str) -> Iterator[int]:
     os.mkdir(path, 0o700)
     with _open(path, _DIRECTORY_FLAGS) as directory:
         yield directory
-        with os.scandir(directory) as entries:
+        # On btrfs, a descriptor lists only the names that existed when it was opened.
+        with os.scandir(path) as entries:
             for entry in entries:
                 os.unlink(entry.name, dir_fd=directory)
     os.rmdir(path)
