@@ -163,19 +163,22 @@ def measure_pause(site: Site, gibibytes: int, rounds: int) -> None:
 
     with pods.running(path, sys.executable, "-c", _WRITER) as pod:
         for title, copy in (("backup", lambda: site.back_up(volume)), ("snapshot", snapshot)):
-            seconds, extra_bytes = zip(*(watch(pod, copy) for _ in range(rounds)), strict=True)
+            seconds, extra_bytes = zip(*(watch(site, pod, copy) for _ in range(rounds)), strict=True)
             pauses = ", ".join(f"{1000 * each:.0f}" for each in seconds)
             disk_use = f"; {max(extra_bytes) >> 20} MiB set aside" if title == "backup" else ""
             print(f"{gibibytes} GiB, {title}: pauses of {pauses} ms{disk_use}", flush=True)
     shutil.rmtree(path)
 
 
-def watch(pod: pods.Pod, copy: Callable[[], object]) -> tuple[float, int]:
+def watch(site: Site, pod: pods.Pod, copy: Callable[[], object]) -> tuple[float, int]:
     """Returns how long the pod's cgroup was frozen, and the disk space that a backup then uses."""
-    seconds, extra_bytes = 0.0, 0
+    seconds, extra_bytes, woken = 0.0, 0, 0.0
     with concurrent.futures.ThreadPoolExecutor() as pool:
         future, last = pool.submit(copy), time.monotonic()
         while not future.done():
+            if last > woken + 2 and not pod.is_frozen():  # No systemd starts it again after its idle exit.
+                site.wake_store()
+                woken = last
             time.sleep(0.002)
             is_frozen, now = pod.is_frozen(), time.monotonic()
             if is_frozen:
