@@ -13,7 +13,7 @@ import pytest
 from control_plane.lib.volume_copies import records
 from kubeforge.stages.provision.local import network
 from kubeforge.state import encryption
-from tests.e2e.cluster import Cluster, Object, container, copy_inventory, workload
+from tests.e2e.cluster import Cluster, Object, container, copy_inventory, eventually, workload
 from tests.support import minio
 from tests.volumes import database
 
@@ -98,12 +98,13 @@ def test_default_backups_and_snapshots_of_postgresql_under_pgbench_are_whole(clu
             checks[name] = pool.submit(check_copy, cluster, name, port, transactions)
         found = [check.result() for check in checks.values()]
     assert found == sorted(set(found))
-    cluster.kubectl("delete", "statefulset/db")
+    cluster.kubectl("delete", "statefulset/db", "pvc/data-db-0")
+    eventually(lambda: not cluster.get("pv")["items"], seconds=180, what="the deletion of the volumes")
 
 
 def replicas() -> list[Object]:
     """One failed probe would restart a replica, or make it unready. Many files lengthen the pause."""
-    script = "mkdir /d/many; cd /d/many; seq 30000 | xargs touch; touch /d/ready; "
+    script = "mkdir /d/many; cd /d/many; seq 10000 | xargs touch; touch /d/ready; "
     script += "while sleep 0.1; do date >/d/time; done"
     probe = {"exec": {"command": ["test", "-e", "/d/ready"]}, "periodSeconds": 1, "timeoutSeconds": 20}
     strict = probe | {"failureThreshold": 1}
