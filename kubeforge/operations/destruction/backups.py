@@ -50,7 +50,7 @@ def assess(
         return Findings()
     stranded = _find_stranded(inventory, state, leaving)
     volumes = copies.assess(agent_calls.Agents(inventory, state), [item.name for item in leaving])
-    losses, notes = [], []
+    losses, notes = list[DataLoss](), list[str]()
     for item in leaving:
         losses += _unknown(inventory, item, stranded, volumes)
         if count := sum(backup.machine.name == item.name for backup in stranded.backups):
