@@ -175,6 +175,8 @@ class Watch:
         self._down_since = repair_policy.update_down_since(observed_machines, self._down_since, now)
         self._repair_attempted_machines &= set(self._down_since)
         self._restarted_machines &= set(self._down_since)
+        for name in (machine.name for machine in observed_machines if machine.ready):
+            self._log_if_changed(f"machine {name}", "")  # Its next failure is reported again.
         replace_after = inventory.settings.watch.replace_after.total_seconds()
         repair_decision = repair_policy.find_machines_to_repair(
             observed_machines, self._down_since, now, replace_after

@@ -249,6 +249,18 @@ def test_unresponsive_unmanaged_machine_is_reported_once(world: World) -> None:
     ]
 
 
+def test_machine_that_fails_again_after_it_recovered_is_reported_again(world: World) -> None:
+    watch = world.watch()
+    watch.reconcile_once()
+    healthy = repair_policy.ObservedMachine(name="cp1", control_plane=True, ready=True)
+    for is_ready in (False, True, False):
+        world.broken = (healthy, repair_policy.ObservedMachine(name="w1", ready=is_ready))
+        for _ in range(3):
+            watch.reconcile_once()
+            world.now += 300
+    assert sum("w1 is unhealthy and is not replaced" in message for message in world.messages) == 2
+
+
 def test_watch_does_not_apply_inventory_that_removes_most_machines(world: World) -> None:
     workers = host_group_yaml("workers", *(f"192.0.2.{20 + number}" for number in range(1, 5)))
     control_plane = HOSTS.splitlines()[0]
