@@ -16,6 +16,9 @@ from kubeforge.operations.effects.model import DataLoss, Ref
 from kubeforge.operations.volumes import agents as agent_calls
 from kubeforge.operations.volumes import evacuation as copies
 from kubeforge.stages.builtin_objects import workloads
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import journal
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -39,7 +42,22 @@ def _holders(
         for item in departures
         if item.name in recorded and "control_plane" in recorded[item.name].roles
         if item.loses_volumes or (item.fate == "rejoins" and item.name not in staying)
+        if not _is_already_deleted(inventory, state, item)
     ]
+
+
+def _is_already_deleted(inventory: model.Inventory, state: states.ClusterState, departure: Departure) -> bool:
+    """Return whether an interrupted removal has deleted the machine, and so has dealt with its backups."""
+    is_repeated = departure.fate == "deleted" and departure.name in journal.removing(state)
+    provider = (
+        provisioning.provider(inventory, state) if is_repeated and inventory.settings.is_hosted else None
+    )
+    if provider is None:
+        return False
+    try:
+        return all(machine.name != departure.name for machine in provider.describe())
+    except interface.ProvisionError as error:
+        raise provisioning.to_provision_failure(error) from error
 
 
 def assess(

@@ -12,6 +12,7 @@ from kubeforge.operations.destruction import holdings, losses, machines
 from kubeforge.operations.volumes import evacuation as copies
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import journal
 from kubeforge.state import local as states
 from tests.unit.kubeforge.operations.migration.sites import load_inventory
 
@@ -87,6 +88,22 @@ def test_unreachable_control_plane_machine_may_have_the_only_backups(
         assert [(expected in loss.volume, loss.blocks) for loss in found_losses] == (
             [(True, fate == "deleted")] if expected else []
         )
+
+
+@pytest.mark.parametrize(
+    ("is_being_removed", "exists", "is_refused"),
+    [(True, False, False), (True, True, True), (False, False, True)],
+)
+def test_machine_that_an_interrupted_removal_has_deleted_has_no_backups_to_lose(
+    site, monkeypatch, is_being_removed, exists, is_refused
+):
+    found = [interface.MachineState(name="cp1", address="192.0.2.11", running=False)] * exists
+    monkeypatch.setattr(provisioning, "provider", lambda *_: SimpleNamespace(describe=lambda: found))
+    monkeypatch.setattr(datastore, "find_stranded", lambda *_: datastore.Stranded())
+    monkeypatch.setattr(copies, "assess", lambda *_: copies.Assessment(unknown={"cp1": "no route"}))
+    journal.record_removal(site[1], ["cp1"] * is_being_removed)
+    verdict = machines.assess(*site, [losses.Departure("cp1", "deleted")])
+    assert any(loss.blocks for loss in verdict.losses) == is_refused
 
 
 def test_copies_that_cannot_be_moved_keep_their_machine(site, monkeypatch):
