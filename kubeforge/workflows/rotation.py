@@ -25,6 +25,7 @@ from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import encryption_keys, journal
 from kubeforge.state import local as states
+from kubeforge.state.remote import revisions
 from kubeforge.workflows import pending_edits, pipeline
 
 CA_PATHS: dict[str, desired_certificates.Ca] = {
@@ -93,6 +94,7 @@ def plan(
     )
     if planned.key_rotation:
         backups.require_usable_storage(held_back.inventory, state, rotates_key=True)
+    revisions.require_passphrase(state)
     return planned
 
 

@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from kubeforge import errors
+from kubeforge.state import encryption
 from kubeforge.state import local as states
 from kubeforge.state.remote import archive
 
@@ -43,6 +45,18 @@ def read_last_sync(state: states.ClusterState, cluster: archive.Revision | None)
 
 def write(state: states.ClusterState, last_sync: LastSync) -> None:
     states.write_atomic(state.revision_file, msgspec.json.encode(last_sync) + b"\n")
+
+
+def require_passphrase(state: states.ClusterState) -> None:
+    """Check that a change could be published, for a command that would otherwise stop halfway.
+
+    Raises: errors.StateError.
+    """
+    if (last_sync := read(state)) and last_sync.revision.sealed and not encryption.read_passphrase():
+        raise errors.StateError(
+            "the cluster's copy of the state is encrypted, and no passphrase is set to encrypt the new one",
+            hint=f"nothing was changed; {encryption.HINT}",
+        )
 
 
 def compare_revisions(

@@ -10,8 +10,9 @@ import pytest
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.inventory import applied, load, members
-from kubeforge.state import journal
+from kubeforge.state import encryption, journal
 from kubeforge.state import local as states
+from kubeforge.state.remote import archive, revisions
 from kubeforge.workflows import pending_edits, rotation
 
 SHIPPED = Path(__file__).parents[4] / "inventories"
@@ -132,6 +133,15 @@ def test_rotation_uses_the_new_key_algorithm_and_no_other_edit(state, inventory)
     edited = inventory({"pki": {"algorithm": "rsa-2048"}, "log_verbosity": 9})
     settings = rotation.plan("ca", edited, state, NOW).inventory.settings
     assert (settings.pki.algorithm, settings.log_verbosity) == ("rsa-2048", 2)
+
+
+def test_rotation_does_not_begin_without_the_passphrase_of_the_shared_state(state, inventory, monkeypatch):
+    up(state, inventory())
+    revisions.write(state, revisions.LastSync(archive.Revision(1, "digest", sealed=True), "digest"))
+    with pytest.raises(errors.StateError, match="no passphrase is set"):
+        rotation.plan("ca", inventory(), state, NOW)
+    monkeypatch.setenv(encryption.PASSPHRASE_VARIABLE, "correct horse")
+    assert rotation.plan("ca", inventory(), state, NOW).rotations
 
 
 def test_expired_ca_can_be_rotated_although_other_work_is_unfinished(state, inventory):
