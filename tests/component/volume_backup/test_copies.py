@@ -361,6 +361,23 @@ def test_huge_sparse_file_fails_its_own_copy_instead_of_running_for_days(site: S
 
 
 @pytest.mark.tier3
+def test_hard_links_may_add_up_to_more_than_the_disk_but_not_without_limit(site: Site) -> None:
+    path = site.path(volume := site.create_volume())
+    mounts.mount_tmpfs(str(path), 2 << 20)
+    try:
+        (path / "0").write_bytes(os.urandom(1 << 20))
+        for number in range(1, 30):
+            os.link(path / "0", path / str(number))
+        assert site.back_up(volume).disk_bytes == 1 << 20
+        for number in range(30, 200):
+            os.link(path / "0", path / str(number))
+        with pytest.raises(agents.Failed, match="hard links"):
+            site.back_up(volume)
+    finally:
+        mounts.unmount(str(path))
+
+
+@pytest.mark.tier3
 def test_volume_that_nearly_fills_its_disk_is_not_taken_for_a_sparse_one(site: Site) -> None:
     volume = site.create_volume()
     mounts.mount_tmpfs(str(site.path(volume)), 128 << 20)

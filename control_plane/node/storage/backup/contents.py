@@ -6,7 +6,7 @@ import contextlib
 import hashlib
 import os
 import stat
-from typing import Final
+from typing import Final, NamedTuple
 
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet.volumes import safe_open
@@ -38,14 +38,33 @@ def used_bytes_if_known(path: str) -> int | None:
     return None
 
 
-def apparent_bytes(path: str) -> int:
-    """Adds up the sizes of the files, with their holes. The sum is too low if a pod moves a directory."""
-    total = 0
+class Sizes(NamedTuple):
+    """What there is to read of a volume, in bytes and with the holes of sparse files.
+
+    ``distinct`` counts each file once, and ``repeated`` its further hard links. ``linked`` is the space on
+    the disk of the files that have such links.
+    """
+
+    distinct: int
+    repeated: int
+    linked: int
+
+
+def sizes(path: str) -> Sizes:
+    """The sums are too low if a pod moves a directory."""
+    distinct, repeated, linked, linked_inodes = 0, 0, 0, set[int]()
     with contextlib.suppress(OSError):
         for entry in safe_remove.walk(path):
             with contextlib.suppress(FileNotFoundError):
-                total += os.lstat(entry.name, dir_fd=entry.parent).st_size
-    return total
+                status = os.lstat(entry.name, dir_fd=entry.parent)
+                if status.st_ino in linked_inodes:
+                    repeated += status.st_size
+                    continue
+                distinct += status.st_size
+                if status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
+                    linked_inodes.add(status.st_ino)
+                    linked += status.st_blocks * 512
+    return Sizes(distinct, repeated, linked)
 
 
 def digest(path: str) -> str:

@@ -19,10 +19,13 @@ from control_plane.node.storage.backup import disk as disks
 
 _MAX_DISK_SIZES: Final = 2
 """restic reads the holes of a sparse file too, so one tenant could keep it from the others' volumes."""
+_MAX_READS_OF_LINKED: Final = 100
+"""restic also reads a file once for each of its hard links."""
 _READS_PER_BYTE: Final = 4
 """restic reads new data three times: from the volume, and from its own files to hash and to send them."""
 _OVERHEAD_BYTES: Final = 1 << 30
 _TOO_SPARSE: Final = f"its sparse files are more than {_MAX_DISK_SIZES} times as large as the disk"
+_TOO_LINKED: Final = f"its hard links add up to more than {_MAX_READS_OF_LINKED} times the size of their data"
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -46,11 +49,14 @@ class Reader:
 
     def __init__(self, disk: disks.Disk, program: restic.Restic, path: str) -> None:
         self._disk, self._program, self._path = disk, program, path
-        self._max_bytes = _MAX_DISK_SIZES * shutil.disk_usage(path).total
+        max_bytes, sizes = _MAX_DISK_SIZES * shutil.disk_usage(path).total, contents.sizes(path)
         self.added_bytes = 0
         # This comes before anything is sent. The limit on the bytes read catches files that grow later.
-        if contents.apparent_bytes(path) > self._max_bytes:
+        if sizes.distinct > max_bytes:
             raise VolumeError(_TOO_SPARSE)
+        if sizes.distinct + sizes.repeated > max_bytes + _MAX_READS_OF_LINKED * sizes.linked:
+            raise VolumeError(_TOO_LINKED)
+        self._max_read_bytes = _READS_PER_BYTE * max_bytes + sizes.repeated + _OVERHEAD_BYTES
 
     def read_volume(
         self,
@@ -90,7 +96,7 @@ class Reader:
     ) -> restic.Result:
         def tick(read_bytes: int) -> None:
             watch()
-            if read_bytes > _READS_PER_BYTE * self._max_bytes + _OVERHEAD_BYTES:
+            if read_bytes > self._max_read_bytes:
                 raise VolumeError(_TOO_SPARSE)
             if time.monotonic() > deadline:
                 raise TimeoutError
