@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import itertools
 import json
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,11 +16,12 @@ import pytest
 
 from control_plane.api import resources
 from control_plane.lib.volume_copies import messages, records
+from control_plane.node.storage.backup import copying, disk, restoring, store
 from kubeforge.operations.volumes import agents, disruption
 from kubeforge.stages.builtin_objects import eviction, recovery
 from kubeforge.state import journal
 from tests.component.node_storage import storage_node
-from tests.component.volume_backup import simulated_pods
+from tests.component.volume_backup import shortcuts, simulated_pods
 from tests.component.volume_backup.backup_site import Killed, Site, Volumes
 from tests.support import waiting
 
@@ -215,3 +218,21 @@ def test_store_that_hangs_during_the_last_copy_lets_the_pods_start_again(
         os.kill(site.store_pid, signal.SIGCONT)
     app.wait_for(1)
     assert app.nodes() == ["n1"] and not site.agents().ask_node("n1", messages.Inspect()).unfinished
+
+
+def test_store_that_hangs_in_a_call_does_not_keep_a_held_volume_waiting(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.back_up(volume := site.create_volume(file="text"))
+    config = shortcuts.node_config(site, "n1")
+    restoring.hold(node_disk := disk.Disk(config.path, config.run_directory), volume)
+    monkeypatch.setattr(store, "_OUTAGE_SECONDS", 2)
+    with Path(site.target, "volumes/.locks", volume).open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        (release := threading.Timer(20, lock.close)).start()
+        try:
+            with pytest.raises(messages.VolumeError, match="timed out"):
+                copying.run_requested(config, node_disk, messages.Backup(volume=volume, for_move=True))
+        finally:
+            release.cancel()
+            restoring.abort(node_disk, volume)

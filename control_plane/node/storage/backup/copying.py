@@ -49,7 +49,7 @@ def run_scheduled(config: stores.Configuration, disk: disks.Disk) -> bool:
 
 def run_requested(config: stores.Configuration, disk: disks.Disk, request: messages.Backup) -> messages.Reply:
     """Raises: VolumeError, OSError."""
-    store, jobs = stores.first_available(config)
+    store, jobs = stores.first_available(config, urgent=disk.is_held(request.volume))
     if (job := next((job for job in jobs if job.volume == request.volume), None)) is None:
         raise VolumeError(f"{request.volume} is not a volume that this node has provisioned")
     if request.for_move:

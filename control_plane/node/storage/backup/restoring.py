@@ -28,7 +28,8 @@ _DISCARDED: Final = "discarded"
 
 def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stage) -> int:
     """Returns the inode of the restored directory, or 0 if nothing was restored."""
-    program, staging = _find_copy(config, request), disk.staging(request.volume)
+    program = _find_copy(config, request, urgent=request.urgent or disk.is_held(request.volume))
+    staging = disk.staging(request.volume)
     if request.mode == "check":
         program.run("dump", request.copy.id, f"/{disks.DATA}", "--no-lock", prepare=_discard_output)
         return 0
@@ -82,18 +83,18 @@ def _remove_sparse_files(staging: str) -> None:
             os.unlink(entry.name, dir_fd=entry.parent)
 
 
-def _find_copy(config: stores.Configuration, request: messages.Stage) -> restic.Restic:
+def _find_copy(config: stores.Configuration, request: messages.Stage, *, urgent: bool) -> restic.Restic:
     """With a directory as the target, each control-plane machine may have other copies."""
     copy, problems = request.copy, []
     for server in config.servers:
-        store = stores.Store(config, server, request.grant)
+        store = stores.Store(config, server, request.grant, urgent=urgent)
         try:
             repository = store.open(copy.volume)
         except VolumeError as error:
             problems.append(str(error))
             continue
         if any(stored.id == copy.id for stored in repository.copies):
-            return store.restic(copy.volume, repository, urgent=request.urgent)
+            return store.restic(copy.volume, repository)
     raise VolumeError("; ".join(problems) or f"the copy {copy.id[:8]} no longer exists")
 
 

@@ -14,7 +14,6 @@ import msgspec
 
 from control_plane.client import config as client_config
 from control_plane.lib.volume_copies import messages, records, restic
-from control_plane.node.storage import directories
 
 _CONNECT_SECONDS: Final = 15.0
 _CALL_SECONDS: Final = 300.0
@@ -41,10 +40,13 @@ class Unavailable(messages.VolumeError):
 
 
 class Store:
-    """With a ``grant``, it reads another node's volume. Methods raise VolumeError."""
+    """With a ``grant``, it reads another node's volume. Methods raise VolumeError.
 
-    def __init__(self, config: Configuration, server: str, grant: str = "") -> None:
-        self._config, self._server, self._grant = config, server, grant
+    If it is ``urgent``, because pods are down, its calls and restic fail soon after the server does.
+    """
+
+    def __init__(self, config: Configuration, server: str, grant: str = "", *, urgent: bool = False) -> None:
+        self._config, self._server, self._grant, self._is_urgent = config, server, grant, urgent
         try:
             self._credentials = client_config.load_kubeconfig(config.kubeconfig)
             self._context = self._credentials.ssl_context()
@@ -66,8 +68,7 @@ class Store:
     def prune(self, volume: str) -> None:
         self._request("POST", f"/{volume}/prune", seconds=_PRUNE_SECONDS)
 
-    def restic(self, volume: str, repository: messages.Repository, *, urgent: bool = False) -> restic.Restic:
-        """Its commands fail soon after the server does if they are ``urgent``, or if the volume is held."""
+    def restic(self, volume: str, repository: messages.Repository) -> restic.Restic:
         connection = restic.Connection(
             url=f"https://{f'grant:{self._grant}@' if self._grant else ''}{self._server}/{volume}/",
             password=repository.password,
@@ -75,7 +76,7 @@ class Store:
             identity=self._credentials.identity_pem(),
         )
         program = restic.Restic(self._config.restic, connection, os.path.join(self._config.cache, volume))
-        if urgent or os.path.exists(directories.hold_path(self._config.path, volume)):
+        if self._is_urgent:
             program.watchdog = self._watchdog(volume)
         return program
 
@@ -88,7 +89,7 @@ class Store:
             if time.monotonic() < last_response + _PROBE_SECONDS:
                 return
             try:
-                self._request("POST", f"/{volume}/open", seconds=_OUTAGE_SECONDS)
+                self._request("POST", f"/{volume}/open")
                 last_response = time.monotonic()
             except messages.VolumeError:
                 if time.monotonic() > last_response + _PROBE_SECONDS + _OUTAGE_SECONDS:
@@ -96,7 +97,8 @@ class Store:
 
         return probe
 
-    def _request(self, method: str, path: str, body: Any = None, seconds: float = _CALL_SECONDS) -> bytes:
+    def _request(self, method: str, path: str, body: Any = None, seconds: float = 0) -> bytes:
+        seconds = seconds or (_OUTAGE_SECONDS if self._is_urgent else _CALL_SECONDS)
         credentials = base64.b64encode(f"grant:{self._grant}".encode()).decode()
         headers = {"Authorization": f"Basic {credentials}"} if self._grant else {}
         connection = http.client.HTTPSConnection(
@@ -117,14 +119,14 @@ class Store:
         return content
 
 
-def first_available(config: Configuration) -> tuple[Store, list[messages.Job]]:
+def first_available(config: Configuration, *, urgent: bool = False) -> tuple[Store, list[messages.Job]]:
     """Returns the first server that responds, and this node's volumes.
 
     Raises: VolumeError.
     """
     problems = []
     for server in config.servers:
-        store = Store(config, server)
+        store = Store(config, server, urgent=urgent)
         try:
             return store, store.jobs()
         except Unavailable as error:
