@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import json
 import os
 import platform
 import shutil
@@ -88,6 +89,27 @@ def test_files_that_fill_half_of_the_disk_are_replaced_only_with_consent_and_a_w
         assert row.read_text() == ("later" if case == "damaged" else "copied")
         assert (row.parent / "table").read_bytes() == content
         assert site.nodes["n2"].names() == {volume} and not journal.read(site.state)
+
+
+def test_files_that_reach_into_the_reserve_can_be_replaced(
+    site: Site, volumes: Volumes, tmp_path: Path
+) -> None:
+    config = site.nodes["n2"].folder / "backup.json"
+    settings, program = json.loads(config.read_text()), tmp_path / "restic"
+    # The free space is checked only while restic runs.
+    program.write_text(f'#!/bin/sh\n{settings["restic"]} "$@" && sleep 1\n')
+    program.chmod(0o755)
+    with small_disk(site, 16 * MIB):
+        volume = site.create_volume("n2", row="copied")
+        (site.path(volume, "n2") / "table").write_bytes(os.urandom(15 * MIB))
+        site.back_up(volume, "n2")
+        (row := site.path(volume, "n2") / "row").write_text("later")
+        config.write_text(json.dumps(settings | {"restic": str(program)}))
+        try:
+            volumes(f"restore {volume} --yes --allow-data-loss")
+        finally:
+            config.write_text(json.dumps(settings))
+        assert row.read_text() == "copied"
 
 
 def forbid_removing_attributes() -> None:

@@ -7,13 +7,15 @@ Functions raise VolumeError and OSError.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
+import shutil
 import stat
 from pathlib import Path
 from typing import Final
 
 from control_plane.lib.files import atomic_write, safe_remove
-from control_plane.lib.volume_copies import messages, restic
+from control_plane.lib.volume_copies import messages, records, restic
 from control_plane.lib.volume_copies.messages import VolumeError
 from control_plane.node.storage import directories
 from control_plane.node.storage.backup import contents
@@ -23,6 +25,8 @@ from control_plane.node.storage.backup import store as stores
 _NODE_ATTRIBUTES: Final = ("security.selinux", "security.SMACK64*", "security.ima", "security.evm")
 """The node's kernel sets these, and does not let restic remove those that the copy lacks."""
 _SMALLEST_HOLE_BYTES: Final = 1 << 20
+_SLACK_BYTES: Final = 16 << 20
+"""For restic's cache, and for what other pods write meanwhile."""
 _DISCARDED: Final = "discarded"
 
 
@@ -38,9 +42,11 @@ def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stag
     os.makedirs(staging, mode=0o700, exist_ok=True)
     _remove_sparse_files(staging)
     directories.VolumeDirectories(disk.path).apply_quota(os.path.basename(staging), staging, request.size)
+    # The replaced files may have reached into the reserve, and their copy must come back all the same.
+    floor = _free_bytes_after(request.copy, staging) if request.mode == "replace" else math.inf
 
     def check_free_space(_: int) -> None:
-        if not disk.free_bytes():
+        if not disk.free_bytes() and shutil.disk_usage(disk.path).free < floor:
             raise VolumeError(f"the disk of {disk.path} is nearly full; free some space, or use another node")
 
     # Without a lock, this needs no write access, and the lock of a dead machine cannot delay it.
@@ -55,6 +61,13 @@ def stage(config: stores.Configuration, disk: disks.Disk, request: messages.Stag
         raise VolumeError(f"the copy {request.copy.id[:8]} does not contain a volume")
     disks.sync_file_system(staging)
     return os.lstat(staged).st_ino
+
+
+def _free_bytes_after(copy: records.Copy, staging: str) -> int:
+    """Returns what stays free on the disk if the copy takes little more than its files did."""
+    size = copy.bytes if copy.disk_bytes is None else copy.disk_bytes
+    remaining = size + size // 100 + _SLACK_BYTES - contents.used_bytes(staging)
+    return shutil.disk_usage(os.path.dirname(staging)).free - remaining
 
 
 def _discard_output() -> None:
