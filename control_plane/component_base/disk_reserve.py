@@ -29,18 +29,27 @@ def free_bytes(path: str, kubelet_config: str = KUBELET_CONFIG) -> int:
 
     Raises: OSError.
     """
+    if are_inodes_short(path, kubelet_config):
+        return 0
     disk = os.statvfs(path)
     size = disk.f_blocks * disk.f_frsize
-    thresholds = _thresholds(kubelet_config) if _is_watched(size, kubelet_config) else ()
-
-    def highest(resource: str, total: int) -> int:
-        signals = [f"{signal}.{resource}" for signal in _DISK_SIGNALS]
-        return max((_amount(text, total) for signal, text in thresholds if signal in signals), default=0)
-
-    if disk.f_files and disk.f_favail < highest("inodesFree", disk.f_files) + disk.f_files // 100:
-        return 0
     margin = min(size * _MARGIN_PERCENT // 100, _MAX_MARGIN_BYTES)
-    return max(0, disk.f_bavail * disk.f_frsize - highest("available", size) - margin)
+    threshold = _highest_threshold(disk, kubelet_config, "available", size)
+    return max(0, disk.f_bavail * disk.f_frsize - threshold - margin)
+
+
+def are_inodes_short(path: str, kubelet_config: str = KUBELET_CONFIG) -> bool:
+    """Raises: OSError."""
+    disk = os.statvfs(path)
+    threshold = _highest_threshold(disk, kubelet_config, "inodesFree", disk.f_files)
+    return bool(disk.f_files) and disk.f_favail < threshold + disk.f_files // 100
+
+
+def _highest_threshold(disk: os.statvfs_result, kubelet_config: str, resource: str, total: int) -> int:
+    is_watched = _is_watched(disk.f_blocks * disk.f_frsize, kubelet_config)
+    thresholds = _thresholds(kubelet_config) if is_watched else ()
+    signals = [f"{signal}.{resource}" for signal in _DISK_SIGNALS]
+    return max((_amount(text, total) for signal, text in thresholds if signal in signals), default=0)
 
 
 def _is_watched(size: int, kubelet_config: str) -> bool:

@@ -25,6 +25,7 @@ import time
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from control_plane.component_base import disk_reserve
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet.volumes.safe_open import descriptor_path
 from control_plane.node.storage import changes, file_copy
@@ -35,6 +36,7 @@ _DIRECTORY_FLAGS: Final = _READ | os.O_NOFOLLOW | os.O_DIRECTORY
 _HANDLE_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW
 """O_PATH does not open the file itself, which for a device could have side effects."""
 _BLOCK: Final = 512
+_ENTRIES_PER_INODE_CHECK: Final = 50
 MAX_DEPTH: Final = 2048
 """The deepest directory that a path of PATH_MAX bytes can name."""
 _SCHEMA: Final = """
@@ -296,7 +298,12 @@ class Copier:
         row = (old.id if old else None, level.id, os.fsencode(name), _key(file_stat))
         facts = (stat.S_IFMT(file_stat.st_mode), ctime, used_bytes, is_placeholder)
         statement = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
-        return self._index.execute(statement, row + facts).lastrowid or 0
+        entry_id = self._index.execute(statement, row + facts).lastrowid or 0
+        # Placeholders, symlinks and empty files take no bytes. The target itself may have a project quota.
+        is_due = old is None and entry_id % _ENTRIES_PER_INODE_CHECK == 0
+        if is_due and disk_reserve.are_inodes_short(os.path.dirname(self._target)):
+            raise OSError(errno.ENOSPC, "the disk has too few free inodes for the files")
+        return entry_id
 
     def _remove(self, level: _Directory, entry: _Entry) -> None:
         if stat.S_ISDIR(entry.kind):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import math
 import mmap
 import os
@@ -82,6 +83,24 @@ def test_last_round_reads_only_changed_files_and_writes_only_changed_blocks(tmp_
             assert io_bytes(field, lambda: files.finish(math.inf)) < limit
         assert 72 << 20 <= files.used_bytes < 73 << 20
     assert_same(tmp_path)
+
+
+@pytest.mark.parametrize("first_round", [copier.Copier.outline, copier.Copier.copy_tree])
+def test_many_small_files_leave_the_pods_some_inodes(
+    tmp_path: Path, first_round: Callable[[copier.Copier], None]
+) -> None:
+    mounts.mount("tmpfs", str(tmp_path), "tmpfs", 0, "nr_inodes=10000")
+    try:
+        for name in ("volume", "copy"):
+            (tmp_path / name).mkdir()
+        for number in range(6000):
+            os.symlink("target", tmp_path / f"volume/{number}")
+        files = copier.Copier(str(tmp_path / "volume"), str(tmp_path / "copy"), 1 << 30)
+        with contextlib.closing(files), pytest.raises(OSError, check=lambda it: it.errno == errno.ENOSPC):
+            first_round(files)
+        assert os.statvfs(tmp_path).f_favail >= 50
+    finally:
+        mounts.unmount(str(tmp_path))
 
 
 def test_last_round_stops_at_its_deadline(tmp_path: Path) -> None:
