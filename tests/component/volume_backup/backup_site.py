@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import json
 import os
+import select
 import shutil
 import socket
 import subprocess
@@ -76,7 +77,9 @@ class Site:
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
         self._store: subprocess.Popen[bytes] | None = None
-        self._store_lock = threading.Lock()
+        self._store_lock, self._is_closed = threading.Lock(), threading.Event()
+        self._activator = threading.Thread(target=self._activate_store, daemon=True)
+        self._activator.start()
         backup = {"schedule": "1h", "volumes": True}
         hosts = {name: {"ansible_host": f"127.0.0.{11 + number}"} for number, name in enumerate(NODES)}
         groups = {"control_plane": {"hosts": {"n1": hosts["n1"]}}, "workers": {"hosts": {"n2": hosts["n2"]}}}
@@ -137,12 +140,20 @@ class Site:
             node.start()
 
     def close(self) -> None:
+        self._is_closed.set()
+        self._activator.join()
         if self._store:
             self._store.kill()
             self._store.wait()
         self.listener.close()
         for node in self.nodes.values():
             node.close()
+
+    def _activate_store(self) -> None:
+        """Stands in for systemd. On a busy disk, volume-store can become idle in the middle of a backup."""
+        while not self._is_closed.wait(0.5):
+            if self._store and self._store.poll() == 0 and select.select([self.listener], [], [], 0)[0]:
+                self.wake_store()
 
     def wake_store(self) -> None:
         """Starts volume-store unless it runs. It exits by itself when it is idle."""
