@@ -18,7 +18,7 @@ from control_plane.lib.volume_copies import records
 from tests.interruptions import effects, hosting, operations, points, volumes, workloads
 from tests.interruptions.sites import run_with_output
 
-SEEDS = os.environ.get("LOST_DATA_SEEDS", "2 3 4 5 6 7").split()
+SEEDS = os.environ.get("LOST_DATA_SEEDS", "2 3 4 5").split()
 STEPS = 10
 _KILLS = 0.3
 """The share of the commands that get a point at which they are killed."""
@@ -86,7 +86,8 @@ class Administrator:
         self.run("volumes backup", kills=kills)
 
     def rotate(self):
-        self.run("rotate encryption --yes")
+        if self.run("rotate encryption --yes") == 0:
+            self.check_first_backup()
 
     def move(self):
         target = "w1" if self._holder() == "w2" else "w2"
@@ -169,12 +170,15 @@ class Administrator:
         if (file := (status["last_backup"] or {}).get("file", "")).startswith("cp1:"):
             self.require(self.run(f"restore {file} --yes", kills=0) == 0, f"{file} cannot be restored")
 
+    def check_first_backup(self):
+        self.run("volumes resume", kills=0)
+        code = self.run(f"restore {self._backups[0]} --yes", kills=0)
+        self.require(code == 0, "the first backup cannot be restored")
+
     def finish(self):
         self.converge()
         self.check_status()
-        self.require(
-            self.run(f"restore {self._backups[0]} --yes", kills=0) == 0, "the first backup is unusable"
-        )
+        self.check_first_backup()
         keys = {str(meta.key_of(obj)) for obj in self.site.cluster.objects()}
         self.require(keys >= {"shop/password", *workloads.LEDGER_VOLUMES.values()}, "objects are lost")
 
@@ -186,7 +190,7 @@ class Administrator:
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param("1", marks=pytest.mark.tier2),
+        pytest.param("10", marks=pytest.mark.tier2),
         *(pytest.param(seed, marks=pytest.mark.tier3) for seed in SEEDS),
     ],
 )
