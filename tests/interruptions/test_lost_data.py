@@ -5,6 +5,7 @@ It judges only files, exit codes and `status`, so it can be copied into another 
 
 from __future__ import annotations
 
+import functools
 import itertools
 import json
 import os
@@ -42,10 +43,19 @@ async def label_nodes(api):
         await api.patch(resources.NODES, node, {"metadata": {"labels": {node_storage.NODE_LABEL: node}}})
 
 
+async def annotate_volumes(file, api):
+    """Do the part of volume-store that names a volume's last copy in its PV."""
+    copies = json.loads(file.read_text())
+    for name in copies.keys() & set(map(meta.name_of, (await api.list(resources.PERSISTENT_VOLUMES)).items)):
+        patch = {"metadata": {"annotations": {records.LAST_COPY: copies[name]}}}
+        await api.patch(resources.PERSISTENT_VOLUMES, name, patch)
+
+
 class Administrator:
     """Runs random commands, each of which may be refused or killed. Methods in `ACTIONS` are the steps."""
 
-    def __init__(self, site, seed):
+    def __init__(self, site, seed, annotations):
+        self._annotations = annotations
         self.site, self.random, self.history = site, random.Random(seed), []
         self._backups, self._rows = [], itertools.count()
 
@@ -63,6 +73,9 @@ class Administrator:
         """Return the ledger's node, or w2 in the middle of a switch."""
         pvs = (obj for obj in self.site.cluster.objects() if obj["kind"] == "PersistentVolume")
         return next(filter(None, map(records.node_of, pvs)), "w2")
+
+    def _copies(self):
+        return self.site.machines["cp1"].path(_BACKUPS).rglob("pvc-*/copies/*")
 
     def _worker(self):
         return self.random.choice([self._holder(), *_WORKERS])
@@ -84,6 +97,9 @@ class Administrator:
         if self.run(f"backup {path}", kills=kills) == 0:
             self._backups.append(path)
         self.run("volumes backup", kills=kills)
+        copies = sorted(self._copies(), key=lambda path: path.stat().st_mtime)
+        self._annotations.write_text(json.dumps({path.parents[1].name: path.read_text() for path in copies}))
+        self.site.cluster.act("annotate_volumes")
 
     def rotate(self):
         if self.run("rotate encryption --yes") == 0:
@@ -145,8 +161,7 @@ class Administrator:
         """Return the volumes' contents on any machine, and the copies of them in the target."""
         disks = (machine.path(volumes.DIRECTORY) for machine in self.site.machines.values())
         rows = {path.read_text() for disk in disks for path in disk.glob("*pvc-*/rows")}
-        copies = self.site.machines["cp1"].path(_BACKUPS).rglob("pvc-*/copies/*")
-        return rows | {f"the copy {path.name[:8]}" for path in copies}
+        return rows | {f"the copy {path.name[:8]}" for path in self._copies()}
 
     def step(self, action):
         before = self.stored()
@@ -194,12 +209,16 @@ class Administrator:
         *(pytest.param(seed, marks=pytest.mark.tier3) for seed in SEEDS),
     ],
 )
-def test_no_sequence_of_commands_loses_data(harness, monkeypatch, seed):
+def test_no_sequence_of_commands_loses_data(harness, monkeypatch, tmp_path, seed):
+    annotations = tmp_path / "annotations.json"
+    monkeypatch.setattr(
+        workloads, "annotate_volumes", functools.partial(annotate_volumes, annotations), False
+    )
     monkeypatch.setattr(workloads, "label_nodes", label_nodes, raising=False)
     with harness.site(operations.OPERATIONS["volume-move"]) as site:
         if int(seed) % 3:  # Otherwise, the machines are the user's own.
             hosting.install(monkeypatch)
-        administrator = Administrator(site, seed)
+        administrator = Administrator(site, seed, annotations)
         actions = [
             action
             for action in Administrator.ACTIONS
