@@ -21,15 +21,12 @@ from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import journal
 from kubeforge.state import local as states
+from kubeforge.state.remote import revisions
 from kubeforge.workflows import preparation
 from kubeforge.workflows.context import Context
 from kubeforge.workflows.decisions import decision
 from kubeforge.workflows.decisions.consent import Consent
 from kubeforge.workflows.decisions.model import Plan
-
-
-class _UnfinishedTransfer(errors.StateError):
-    """A machine cannot be removed while it may have half of a volume's move."""
 
 
 def _accepts_offer_to_move(inventory: model.Inventory, state: states.ClusterState, names: list[str]) -> bool:
@@ -54,8 +51,8 @@ def remove(
         bool,
         typer.Option(
             "--force",
-            help="Do not wait for pods to be evicted, and ignore their PodDisruptionBudgets. Credentials are "
-            "revoked even if data then stops the removal.",
+            help="Do not wait for pods to be evicted, and ignore their PodDisruptionBudgets. Without "
+            "--move-volumes, credentials are revoked even if data stops the removal.",
         ),
     ] = False,
     timeout: Annotated[
@@ -95,7 +92,7 @@ def remove(
     with common.working(cluster_inventory, state, "remove") as active_session:
         try:
             plan = _decide(connected_inventory, state, names, given, force=force)
-        except (data_loss.Refused, _UnfinishedTransfer) as refusal:
+        except (data_loss.Refused, errors.StateError) as refusal:
             if force:
                 _revoke_despite(refusal, connected_inventory, state, names, yes=yes)
             raise
@@ -155,10 +152,8 @@ def _decide(
     # An interrupted run may have left nothing to do but to publish the state.
     removed_names = stage.already_removed(inventory, state, names)
     leaving = stage.find_members(inventory, state, [name for name in names if name not in removed_names])
-    try:
-        journal.require_allowed(state, journal.MACHINE_REMOVAL)
-    except errors.StateError as error:
-        raise _UnfinishedTransfer(error.message, hint=f"{guard.UNCHANGED}; {error.hint}") from error
+    journal.require_allowed(state, journal.MACHINE_REMOVAL)
+    revisions.require_passphrase(state)
     stage.require_remaining_datastore(state, leaving)
     plan = decision.decide_removal(inventory, leaving, force=force, moves_volumes=moves_volumes)
     flags = [*(["--force"] if force else []), *(["--move-volumes"] if moves_volumes else [])]
@@ -176,14 +171,14 @@ def _revoke_despite(
     *,
     yes: bool,
 ) -> None:
-    """Lock out machines that may be compromised, although their data keeps them from being removed."""
+    """Lock out machines that may be compromised, although they cannot be removed yet."""
     listed = ", ".join(names)
-    if yes or output.confirm(f"{listed} cannot be removed without losing data. Revoke the credentials now?"):
+    if yes or output.confirm(f"{listed} cannot be removed yet. Revoke the credentials now?"):
         common.print_warnings(
             [*credentials.revoke(inventory, state, names, force=True), *journal.share(state)]
         )
-        refusal.hint = refusal.hint.replace(
-            guard.UNCHANGED,
+        refusal.hint = (
             f"the credentials of {listed} are revoked, and no data was destroyed. To move volumes off a "
-            "machine that you trust, first let it join again with kubeforge up",
+            "machine that you trust, first let it join again with kubeforge up; "
+            + refusal.hint.removeprefix(f"{guard.UNCHANGED}; ")
         )

@@ -60,7 +60,7 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
     """S3-compatible storage for backups."""
     volumes: bool = False
     """Also backs up the [files of local volumes](volume-backups.md), with the same schedule, `keep` and
-    target. The first `up` with it needs a passphrase."""
+    target. The first `up` with it needs a passphrase, which also encrypts the shared state."""
 
     @property
     def machine_target(self) -> str:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 
+import msgspec
 import pytest
 
 from control_plane.api import meta
 from kubeforge.operations.membership import stage
 from kubeforge.state import journal, revocations
+from kubeforge.state.remote import revisions
 from tests.interruptions import hosting, operations, volumes, workloads
 from tests.interruptions.sites import run_with_output
 
@@ -50,6 +52,15 @@ def test_force_revokes_the_credentials_and_keeps_the_data(harness):
         assert revocations.read(site.state)["w2"].is_removed and on_disk(site) == BOTH
         assert site.run("up").code == 0, site.output()
         assert not revocations.read(site.state)["w2"].is_removed and live_volumes(site) == BOTH
+
+
+def test_remove_asks_for_the_passphrase_of_the_shared_state_before_it_destroys(harness):
+    with harness.site(STOPPED) as site:
+        last_sync = revisions.read(site.state)
+        revision = msgspec.structs.replace(last_sync.revision, sealed=True)
+        revisions.write(site.state, msgspec.structs.replace(last_sync, revision=revision))
+        code, output = run_with_output(site, "remove w2 --yes --allow-data-loss")
+        assert code == 9 and "no passphrase is set" in output and on_disk(site) == BOTH, output
 
 
 def test_retained_volume_stays_on_the_users_own_machine(harness):

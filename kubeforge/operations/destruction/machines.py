@@ -202,7 +202,8 @@ def _may_have_local_data(inventory: model.Inventory, state: states.ClusterState)
     settings = inventory.settings
     if settings.provider == "local" or not assessment.is_installed(state):  # It never recreates a machine.
         return False
-    if node_storage.is_enabled(settings.node_storage, settings.provider):
+    # Its preview is cheap. In a cloud, Pulumi protects the control plane, which has the backups.
+    if settings.provider == "libvirt" or node_storage.is_enabled(settings.node_storage, settings.provider):
         return True
     objects, names = holdings.read_objects(state, ()), members.read(state)
     return bool(objects.failure) or any(
