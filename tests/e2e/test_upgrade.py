@@ -200,8 +200,9 @@ def test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials
     node_access.check_pod_environment_is_hidden(cluster, "w2", tmp_path)
     flags = []
     if cluster.get("pod", "db-0", namespace=NAMESPACE)["spec"]["nodeName"] == "w2":
-        assert "abandons the hostPath data" in cluster.kubeforge("remove", "w2", "--yes", expect=4).stderr
-        flags.append("--allow-downtime")
+        refusal = cluster.kubeforge("remove", "w2", "--yes", expect=4).stderr
+        assert "data would be lost" in refusal and "abandons the hostPath data" in refusal
+        flags += ["--allow-downtime", "--allow-data-loss"]
     node_access.check_removal_revokes_credentials(cluster, "w2", tmp_path, *flags)
     content = yaml.safe_load(cluster.inventory.read_text())
     del content["all"]["children"]["workers"]["hosts"]["w2"], cluster.addresses["w2"]
