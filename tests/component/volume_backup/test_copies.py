@@ -277,6 +277,32 @@ def test_unexpected_error_fails_only_its_own_volume(site: Site, monkeypatch: pyt
     assert records.last_copy_of(site.pv(last))
 
 
+def test_volume_that_is_deleted_during_a_scheduled_run_does_not_fail_it(site: Site, monkeypatch) -> None:
+    volume, config, copy = (
+        site.create_volume("n2", file="text"),
+        node_config(site, "n2"),
+        copying._copy_and_report,
+    )
+
+    def delete_first(*arguments):
+        site.api(lambda api: api.delete(resources.PERSISTENT_VOLUME_CLAIMS, claim, "default"))
+        waiting.eventually(lambda: not site.path(volume, "n2").exists(), "the volume's deletion")
+        return copy(*arguments)
+
+    claim = site.pv(volume)["spec"]["claimRef"]["name"]
+    lists, first_available = [[messages.Job(volume, records.Policy())]], store.first_available
+
+    def only_this_volume(config):
+        """Other tests have left volumes."""
+        server, found = first_available(config)
+        return server, lists.pop() if lists else found
+
+    site.wake_store()
+    monkeypatch.setattr(copying, "_copy_and_report", delete_first)
+    monkeypatch.setattr(store, "first_available", only_this_volume)
+    assert copying.run_scheduled(config, disk.Disk(config.path, config.run_directory))
+
+
 def test_scheduled_run_leaves_the_cache_of_a_running_restore_alone(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,7 +22,7 @@ def run_scheduled(config: stores.Configuration, disk: disks.Disk) -> bool:
     Raises: VolumeError if no server is available, OSError.
     """
     store, all_jobs = stores.first_available(config)
-    jobs, succeeded = [job for job in all_jobs if job.policy.mode != "off"], True
+    jobs, failed = [job for job in all_jobs if job.policy.mode != "off"], set[str]()
     _remove_leftovers(config, disk, {job.volume for job in all_jobs})
     copied = set()
     # The pods of a held volume are down, and the move or restore must not have to wait for its lock.
@@ -31,9 +31,10 @@ def run_scheduled(config: stores.Configuration, disk: disks.Disk) -> bool:
             try:
                 reply = _copy_and_report(config, disk, store, job, messages.Backup(volume=job.volume))
             except VolumeError:
-                succeeded = False
+                failed.add(job.volume)
             else:
-                succeeded &= not reply.warnings
+                if reply.warnings:
+                    failed.add(job.volume)
                 copied.add(job.volume)
     # This comes last, so that it delays no copy. After a failure, it may make room for the next one.
     for job in (job for job in jobs if not disk.is_held(job.volume)):
@@ -41,10 +42,11 @@ def run_scheduled(config: stores.Configuration, disk: disks.Disk) -> bool:
             try:
                 store.prune(job.volume)
             except VolumeError as error:
-                succeeded = False
+                failed.add(job.volume)
                 if job.volume in copied:
                     _report(store, job.volume, f"checking and pruning failed: {error}")
-    return succeeded
+    # A volume that was deleted meanwhile needs no copy.
+    return not failed or failed.isdisjoint(job.volume for job in stores.first_available(config)[1])
 
 
 def run_requested(config: stores.Configuration, disk: disks.Disk, request: messages.Backup) -> messages.Reply:
