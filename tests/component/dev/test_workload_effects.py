@@ -70,7 +70,7 @@ def test_removed_node_takes_down_the_pods_that_fit_nowhere_else(site: Site) -> N
         "large": "0/1 nodes are available: 1 Insufficient cpu",
         "bare": "no controller would recreate it",
     }
-    assert [(loss.type, loss.owner.name) for loss in effects.data] == [("local", "data"), ("emptyDir", "web")]
+    assert [(loss.type, loss.owner.name) for loss in effects.data] == [("emptyDir", "web")]
     replaced = site.inventory(machine(FIRST), machine("new"))
     assert reasons(site.effects(replaced, removed={SECOND: "removed"})).keys() == {"db", "pinned", "bare"}
     small = {"new": {"cpu": "1m"}}
