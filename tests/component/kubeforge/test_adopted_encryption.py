@@ -343,4 +343,5 @@ def test_unreachable_machine_does_not_keep_down_from_cleaning_the_others(adopt, 
     cluster.inventory.path.write_text(yaml.safe_dump(document))
     assert cluster.run("down") == 0
     # A machine that comes back in time for the reset still saves its snapshot.
-    assert cluster.plays == [("--limit", "node1", "--tags", "save"), ("--limit", "node1,node2,node3")]
+    options = [play[: play.index("--extra-vars")] for play in cluster.plays]
+    assert options == [("--limit", "node1", "--tags", "save"), ("--limit", "node1,node2,node3")]

@@ -177,7 +177,7 @@ def test_a_vm_that_does_not_boot_is_reported_and_gets_the_corrected_image(
     with pytest.raises(interface.ProvisionError, match="cp1: the VM was not ready") as raised:
         lab.ensure()
     assert "lab-cp1-console.log" in raised.value.hint
-    assert lab.preview() == [("create", "cp1")]
+    assert lab.preview() == [("replace", "cp1")]
 
 
 def test_destroy_removes_only_objects_with_cluster_id(lab: Lab, tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
 from kubeforge.inventory import load, members
 from kubeforge.inventory.features import table as features
+from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.membership import credentials
 from kubeforge.operations.membership import stage as membership
 from kubeforge.stages.builtin_objects import admin_client, revocation_record
@@ -103,6 +104,7 @@ def test_interrupted_removal_has_revoked_and_a_new_machine_can_have_the_name(clu
         raise KeyboardInterrupt
 
     monkeypatch.setattr(membership, "_reset_machines", interrupt)
+    monkeypatch.setattr(destruction, "assess", lambda *_: destruction.Verdict())  # The machines do not exist.
     with pytest.raises(KeyboardInterrupt):
         membership.remove_machines(inventory, state, [members.read(state)["w2"]], lambda *_: None)
     assert (cluster.status(old), cluster.status(cluster.pair("w1"))) == (401, 200)
