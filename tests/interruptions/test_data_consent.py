@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-import msgspec
 import pytest
 
 from control_plane.api import meta
@@ -56,9 +55,9 @@ def test_force_revokes_the_credentials_and_keeps_the_data(harness):
 
 def test_remove_asks_for_the_passphrase_of_the_shared_state_before_it_destroys(harness):
     with harness.site(STOPPED) as site:
-        last_sync = revisions.read(site.state)
-        revision = msgspec.structs.replace(last_sync.revision, sealed=True)
-        revisions.write(site.state, msgspec.structs.replace(last_sync, revision=revision))
+        (passphrase := site.directory / "passphrase").write_text(volumes.PASSPHRASE)
+        assert site.run("state push").code == 0 and revisions.read(site.state).revision.sealed, site.output()
+        passphrase.unlink()
         code, output = run_with_output(site, "remove w2 --yes --allow-data-loss")
         assert code == 9 and "no passphrase is set" in output and on_disk(site) == BOTH, output
 
