@@ -12,12 +12,10 @@ import os
 import sys
 from typing import Any
 
-import control_plane
-
 
 def _runs_only_our_code(program: str) -> bool:
     """Whether the process is one of our start scripts, and will load no scheduler plugin."""
-    if os.path.basename(sys.argv[0]) != program or "control_plane.compat.finder" in sys.modules:
+    if os.path.basename(sys.argv[0]) != program:
         return False
     if program != "kube-scheduler":
         return True
@@ -28,8 +26,7 @@ def _runs_only_our_code(program: str) -> bool:
 
 
 def _skip_unused_imports() -> None:
-    """Leaves out the names of earlier releases, and prometheus_client's HTTP servers and clients."""
-    sys.meta_path.remove(control_plane._released_names_finder)
+    """Leaves out prometheus_client's HTTP servers and clients."""
     from control_plane.lib.metrics import core_import
 
     core_import.import_without_http()
@@ -54,8 +51,6 @@ def _run_component(program: str, package: str) -> Any:
         gc.enable()
     return module.main()
 
-
-_run = _run_component  # Its name in earlier releases. The tables of `compat` do not apply to this module.
 
 cloud_controller_manager = functools.partial(
     _run_component, "cloud-controller-manager", "cloud_controller_manager"

@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from control_plane.compat import finder, moved, renamed
 from kubeforge.config import schema
 
 ROOT = Path(__file__).parents[2]
@@ -42,13 +41,11 @@ def _files() -> list[str]:
 
 @functools.cache
 def _words() -> set[bytes]:
-    """The words of the code, without the tables of old names."""
+    """The words of the code."""
     separators = bytes(byte if chr(byte).isalnum() or chr(byte) == "_" else 32 for byte in range(256))
     words: set[bytes] = set()
     for name in _files():
-        if not name.endswith((".md", ".png")) and not name.startswith(
-            ("control_plane/compat/", "tests/unit/")
-        ):
+        if not name.endswith((".md", ".png")) and not name.startswith("tests/unit/"):
             words.update(
                 (ROOT / name).read_bytes().translate(separators).split(), re.split(rb"\W", name.encode())
             )
@@ -65,7 +62,7 @@ def _python_name_exists(name: str) -> bool:
         path /= parts.pop(0)
     is_module = bool(parts) and (path / f"{parts[0]}.py").is_file()
     file = path / (f"{parts.pop(0)}.py" if is_module else "__init__.py")
-    return finder.current_path(name) == name and all(_has_word(file, part) for part in parts)
+    return all(_has_word(file, part) for part in parts)
 
 
 def _setting_exists(kind: Any, parts: list[str]) -> bool:
@@ -74,12 +71,6 @@ def _setting_exists(kind: Any, parts: list[str]) -> bool:
         return True
     fields = {field.encode_name: field.type for struct in structs for field in msgspec.structs.fields(struct)}
     return parts[0] in fields and _setting_exists(fields[parts[0]], parts[1:])
-
-
-@functools.cache
-def _old_names() -> set[str]:
-    names = {old.rpartition(".")[2] for module in renamed.NAMES.modules() for old in renamed.names(module)}
-    return names.union(*moved.NAMES.values())
 
 
 def _matching_files(pattern: str) -> list[Path]:
@@ -99,7 +90,7 @@ def _exists(name: str) -> bool:
         return name.endswith(_FILE_OR_HOST) or _setting_exists(schema.ClusterSettings, match[1].split("."))
     if match := _IDENTIFIER.fullmatch(name):
         # Any other word may be Kubernetes' or another program's.
-        is_ours = _CONSTANT.fullmatch(match[1]) or match[1] in _old_names()
+        is_ours = _CONSTANT.fullmatch(match[1]) or ("_" in match[1] and name.endswith(")"))
         return not is_ours or match[1].encode() in _words()
     return True
 

@@ -27,8 +27,6 @@ VERSIONS = {"VersionTLS12": ssl.TLSVersion.TLSv1_2, "VersionTLS13": ssl.TLSVersi
 
 #: Sessions that clients can resume. Each holds a parsed client certificate.
 _SESSIONS = 512
-#: ``control_plane.compat`` maps a released name to this one.
-_DirectSSLObject = tls_records.DirectSSLObject
 
 
 class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):

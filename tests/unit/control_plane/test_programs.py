@@ -1,6 +1,5 @@
-"""Installed services skip the names of earlier releases, while plugins and users' programs keep them."""
+"""Installed services skip the imports that they do not need."""
 
-import re
 import subprocess
 import sys
 import tomllib
@@ -8,23 +7,15 @@ from pathlib import Path
 
 import pytest
 
-import control_plane
-from control_plane.compat import interfaces, moved, renamed
 from control_plane.scheduler import custom_plugins
 
 _SCRIPTS = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]["scripts"]
 _WORKER_SERVICES = ("kubelet", "kube-proxy", "kube-network", "node-storage", "cluster-dns")
-_UNUSED = {"control_plane.compat", "prometheus_client.exposition", "wsgiref"}
+_UNUSED = {"prometheus_client.exposition", "wsgiref"}
 _UNUSED_ON_WORKERS = {"cryptography", "html", "http.client", "numpy", "urllib.request"}
-_USE_OLD_NAMES = """
-from control_plane.api.spelling import closest_match
-from control_plane.api.address_ranges import to_text
-from control_plane.api.memo import Memo
+_PLUGIN = """
 from prometheus_client import start_http_server
-Memo(most=1)
-print("old names work")
-"""
-_PLUGIN = f"""{_USE_OLD_NAMES}
+print("the plugin has all of prometheus_client")
 class Plugin:
     def __init__(self, args): ...
 """
@@ -68,7 +59,7 @@ assert b"kubernetes_build_info" in generate_latest()
 
 
 @pytest.mark.parametrize("source", ["--plugins={}", "--plugins {}", "installed"])
-def test_plugin_in_an_installed_scheduler_can_use_released_names(source, tmp_path):
+def test_plugin_in_an_installed_scheduler_can_use_any_library(source, tmp_path):
     plugins = tmp_path / "plugins"
     (plugins / "old-1.dist-info").mkdir(parents=True)
     (plugins / "old-1.dist-info/METADATA").write_text("Name: old\nVersion: 1\n")
@@ -82,14 +73,7 @@ def test_plugin_in_an_installed_scheduler_can_use_released_names(source, tmp_pat
         before=f"sys.path.append({str(plugins)!r})" if is_installed else "",
         after=_LOAD_PLUGIN.format(path=str(plugins)),
     )
-    assert "old names work" in output
-
-
-@pytest.mark.parametrize(
-    ("name", "before"), [("custom.py", ""), ("kube-proxy", "import control_plane.api.meta")]
-)
-def test_custom_program_that_starts_a_service_keeps_released_names(name, before, tmp_path):
-    assert "old names work" in run_script(tmp_path / name, "kube-proxy", before=before, after=_USE_OLD_NAMES)
+    assert "the plugin has all" in output
 
 
 def test_installed_api_server_finds_atomic_values_in_the_list_items_of_a_policy_mutation(tmp_path):
@@ -101,25 +85,3 @@ print(application._atomic_paths(schema.type_of_definition("io.k8s.api.core.v1.Po
 """
     output = run_script(tmp_path / "kube-apiserver", "kube-apiserver", after=code)
     assert "['.spec.containers[0].args']" in output
-
-
-def test_services_look_up_no_renamed_member_by_a_string():
-    """mypy finds other uses of old names. These would work in tests, and yield a default in a service."""
-    old_members = {
-        name.partition(".")[2] for module in renamed.NAMES.modules() for name in renamed.names(module)
-    }
-    looked_up = {
-        name
-        for path in Path(control_plane.__file__).parent.rglob("*.py")
-        if "compat" not in path.parts[-2:]
-        for name in re.findall(r'(?:getattr|hasattr)\([^,]+,\s*"(\w+)"', path.read_text())
-    }
-    # These are looked up on unrelated classes, where they are current names.
-    assert looked_up & old_members <= {"code", "compare", "context", "message", "operation", "size"}
-
-
-def test_modules_that_load_before_the_hook_need_nothing_from_it():
-    tables = (moved.MODULES, moved.NAMES, interfaces.ADAPTERS, renamed.PARAMETERS, renamed.NAMES)
-    listed = [name for name in control_plane._UNHOOKED_MODULES for table in tables if name in table]
-    assert listed == ["control_plane.programs"]
-    assert renamed.names("control_plane.programs") == {"_run": "_run_component"}  # It has this alias itself.

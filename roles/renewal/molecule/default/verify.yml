@@ -15,7 +15,7 @@
       changed_when: false
 
     - name: Renew all certificates, which expire in less than 400 days
-      ansible.builtin.command: /opt/kubeforge/venv/bin/python3 -I -m control_plane.renewal --renew-before=34560000
+      ansible.builtin.command: /opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal --renew-before=34560000
       changed_when: true
 
     - name: Check the certificate that the API serves now

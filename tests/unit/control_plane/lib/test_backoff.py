@@ -1,4 +1,4 @@
-"""Tests the shared exponential backoff, and the released names of the classes that it replaced."""
+"""Tests the shared exponential backoff."""
 
 from __future__ import annotations
 

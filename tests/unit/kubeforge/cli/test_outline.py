@@ -72,7 +72,7 @@ def test_help_version_and_completion_import_no_command_or_slow_library(arguments
     assert result.returncode == 0 and expected in result.stdout
     modules = result.stderr.split()
     assert {name.removeprefix("kubeforge.") for name in modules if name.startswith("kubeforge.")} <= _ALLOWED
-    assert {name.split(".")[1] for name in modules if name.startswith("control_plane.")} == {"compat"}
+    assert not [name for name in modules if name.startswith("control_plane.")]
     assert _SLOW_LIBRARIES.isdisjoint(modules)
 
 

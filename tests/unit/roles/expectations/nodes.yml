@@ -201,7 +201,7 @@ services are restarted when they hang or leak:
   default/cp1 etcd: no WatchdogSec=...
 certificates are renewed:
   default/w1 kubeforge-renewal: |
-    ExecStart=/opt/kubeforge/venv/bin/python3 -I -m control_plane.renewal --renew-before=2592000
+    ExecStart=/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal --renew-before=2592000
     Environment=CERTIFICATE_LIFETIME_SECONDS=31536000
     ReadWritePaths=/etc/kubernetes
     RestartSec=10min
