@@ -9,9 +9,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from kubeforge import errors
+from kubeforge.config import hardening
 from kubeforge.cli import common, init_from, upstream_options
 from kubeforge.inventory import load, model
 from kubeforge.operations.rehearsal import report, runner
@@ -161,10 +163,17 @@ def _show_finish_plan(
 ) -> None:
     """Show the restarts, objects and firewall rules of the `up` at the end of `--finish`."""
     steps.require_all_machines_converted(inventory, progress)
+    lines = findings.FindingLines()
+    if not inventory.settings.hardening:
+        settings = msgspec.structs.replace(inventory.settings, hardening=hardening.DEFAULT)
+        inventory = msgspec.structs.replace(inventory, settings=settings)
+        lines.add(
+            f"turn on hardening: {hardening.DEFAULT}, so that new containers get a seccomp profile, and pods "
+            "a limit on processes; to keep it off, set hardening: none"
+        )
     with contextlib.closing(common.create_reporter()) as view:
         view.stage_started("plan")
         changes = planning.run(inventory, state, common.now(), view.step, after_adoption=True)
-    lines = findings.FindingLines()
     if progress.proxy:
         lines.add("delete the DaemonSet kube-system/kube-proxy")
     for name, items in [

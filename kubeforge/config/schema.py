@@ -122,7 +122,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Serves the metrics API for `kubectl top` and the HPA. Disable it to install your own."""
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
     """The [hardening profile](hardening.md#hardening-profiles): `none`, `standard`, `baseline` or
-    `restricted`. Defaults to `standard`, or to `none` for clusters that are older than this setting."""
+    `restricted`. Defaults to `standard`."""
     deny_external_ips: bool = False
     """Rejects new [`externalIPs`](hardening.md#external-ips) of Services."""
     clean_up_legacy_tokens: bool = False

@@ -11,7 +11,6 @@ import msgspec
 from control_plane.client import rest
 from control_plane.lib.datastore_files import record
 from kubeforge import __version__, api_session, errors, fan_out, waiting
-from kubeforge.config import hardening
 from kubeforge.inventory import applied, members, model
 from kubeforge.operations import (
     adoption_status,
@@ -188,7 +187,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *(
                 [adoption_status.next_step(inventory, progress)]
                 if progress
-                else _missing_default_settings(inventory, state)
+                else _unverified_kubelets(inventory, state)
             ),
         ),
         warnings=(
@@ -354,11 +353,7 @@ def _partly_applied_inventory(state: states.ClusterState) -> Iterator[str]:
         yield "The last change of the inventory has not reached all machines. Run: kubeforge up"
 
 
-def _missing_default_settings(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
-    """What new clusters have and this one lacks."""
-    if missing_protections := hardening.missing_protections(inventory.settings, state):
-        yield f"Off, because the cluster is older than these defaults: {', '.join(missing_protections)}."
-        yield "Switch them on with `hardening: standard`, or keep them off with `hardening: none`."
+def _unverified_kubelets(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
     has_custom_cert = "tls-cert-file" in inventory.settings.component_flags.get("kubelet", {})
     if not has_custom_cert and not state.verify_kubelets_marker.exists():
         yield "API servers do not verify kubelets yet; the next `kubeforge up` turns that on."

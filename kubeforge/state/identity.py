@@ -21,7 +21,7 @@ from kubeforge.state import local as states
 class Cluster(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A cluster's ID, name, creator and creation time.
 
-    `hardened` means that it was created with the defaults of `kubeforge.config.hardening`.
+    0.7.0 turns hardening off without `hardened`, so that field has to survive until a rollback.
     """
 
     id: str
@@ -130,7 +130,7 @@ def ensure_cluster_identity(
             name=name,
             created=now.astimezone(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             operator=current_administrator(),
-            hardened=state.is_new_cluster,
+            hardened=True,
             portable_containers=state.is_new_cluster,
             own_dns_port=state.is_new_cluster,
         )

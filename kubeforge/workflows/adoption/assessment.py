@@ -28,6 +28,8 @@ _SUPPORTED_VOLUME_TYPES = frozenset(
     | {"iscsi", "persistentVolumeClaim", "projected", "secret"}
 )
 """The types whose mounts our kubelet can take over."""
+_OFF_UNTIL_FINISH = ("encryption_at_rest", "hardening")
+"""Their defaults apply only once the adoption is finished."""
 _IMMUTABLE_SETTINGS = (
     *(
         "provider",
@@ -39,7 +41,7 @@ _IMMUTABLE_SETTINGS = (
         "cluster_domain",
     ),
     *("cgroup_driver", "container_runtime", "network.plugin", "dns.provider", "kube_proxy", "proxy_mode"),
-    *("encryption_at_rest", "hardening", "software.source"),
+    *(*_OFF_UNTIL_FINISH, "software.source"),
 )
 """Settings that must stay as they were read until the adoption is finished."""
 
@@ -99,7 +101,6 @@ def assess_cluster(
         "name": name or "kubernetes",
         "api": _derive_api_settings(servers, cluster, findings),
         "network": {"plugin": "none"},
-        "hardening": "none",
         "manage_firewall": False,
         "metrics_server": False,
         "node_storage": {"enabled": False},
@@ -346,6 +347,8 @@ def unsafe_inventory_differences(
             functools.reduce(getattr, setting.split("."), candidate.settings)
             for candidate in (user_inventory, derived)
         ]
+        if setting in _OFF_UNTIL_FINISH:
+            values = [value or "none" for value in values]
         if values[0] != values[1]:
             value = json.dumps(values[1], default=str)
             yield f"the setting {setting} must stay as it was read until --finish; set it to {value}"

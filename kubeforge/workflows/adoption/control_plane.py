@@ -184,7 +184,6 @@ def _api_server_settings(
     settings = {
         "service_cidr": canonical_cidrs(flags.pop("service-cluster-ip-range", "10.0.0.0/24")),
         "node_port_range": flags.pop("service-node-port-range", "30000-32767"),
-        "encryption_at_rest": "none",
     }
     files = {}
     if flags.get("etcd-servers-overrides"):
@@ -201,6 +200,7 @@ def _api_server_settings(
             )
             del flags["encryption-provider-config"]
         else:
+            settings["encryption_at_rest"] = "none"
             findings.notes.add(
                 "the encryption configuration stays as it is, and the user kube-apiserver needs access "
                 "to any KMS socket"

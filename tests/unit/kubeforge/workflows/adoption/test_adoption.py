@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from control_plane.lib.tls import certificates
 from kubeforge import errors
+from kubeforge.config import hardening
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import encryption, rotation
 from kubeforge.stages.pki import stage as pki
@@ -275,6 +276,21 @@ def test_edited_setting_adoption_blocker_is_resolved_by_suggested_value(read_sta
     (hint,) = blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, service_cidr="10.1.0.0/16"))
     value = yaml.safe_load(hint.partition("set it to ")[2])
     assert blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, service_cidr=value)) == []
+
+
+def test_adopted_cluster_is_hardened_once_the_adoption_cannot_be_undone(read_static_pods, tmp_path):
+    assessed, state = assess(read_static_pods()), states.ClusterState(tmp_path / "state")
+    settings = load_derived_inventory(assessed, tmp_path).settings
+    states.write_atomic(state.adoption_file, "{}")
+    assert hardening.effective_hardening_level(settings, state) == "none"
+    assert hardening.encryption_provider(settings, state) == "none"
+    state.adoption_file.unlink()
+    assert hardening.effective_hardening_level(settings, state) == "standard"
+    assert hardening.encryption_provider(settings, state) == "secretbox"
+    opted_out = edit_inventory(assessed, tmp_path, hardening="none", encryption_at_rest="none")
+    assert blockers(assessed, tmp_path, opted_out) == []
+    (hint,) = blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, hardening="standard"))
+    assert "until --finish" in hint
 
 
 def test_editing_derived_inventory_resolves_its_adoption_blocker(read_static_pods, tmp_path):
