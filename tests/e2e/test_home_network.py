@@ -153,7 +153,7 @@ def nftables_chain(servers: machines.Servers, name: str, chain: str) -> Iterator
         servers.shell(name, "nft delete table inet mine")
 
 
-def test_routes_are_refused_and_the_wildcard_domain_is_named_before_anything_is_installed(
+def test_routes_and_the_wildcard_domain_are_refused_before_anything_is_installed(
     servers: machines.Servers, tmp_path: Path
 ) -> None:
     routed = Cluster(tmp_path, _NAME, inventory_of(servers))
@@ -162,8 +162,8 @@ def test_routes_are_refused_and_the_wildcard_domain_is_named_before_anything_is_
     for name in _PUBLIC:
         servers.shell(name, "test ! -e /etc/kubernetes; test ! -e /opt/kubeforge")
     tunneled = Cluster(tmp_path, _NAME, inventory_of(servers, network={"mode": "vxlan"}))
-    warnings = json.loads(tunneled.kubeforge("doctor", "-o", "json").stdout)["warnings"]
-    assert [text[:2] for text in warnings if "home.test has a wildcard record" in text] == ["w1"]
+    problems = json.loads(tunneled.kubeforge("doctor", "-o", "json", expect=4).stdout)["problems"]
+    assert [text[:2] for text in problems if "home.test has a wildcard record" in text] == ["w1"]
 
 
 def test_large_packets_services_dns_logs_and_exec_work_between_sites(cluster: Cluster) -> None:

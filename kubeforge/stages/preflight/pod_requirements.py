@@ -75,7 +75,7 @@ def routing_problems(
         )
 
 
-def search_domain_warnings(
+def search_domain_problems(
     inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
 ) -> Iterator[str]:
     """Pods try the node's search domains first for a name with fewer than five dots."""

@@ -370,9 +370,11 @@ def test_routed_pod_traffic_over_a_vpn_is_refused_before_the_installation(check)
         ("search_domain=home.example", {"hosts": {"*.home.example": "192.168.1.7"}}),
     ],
 )
-def test_search_domain_with_a_wildcard_record_is_a_warning_until_pods_get_another_file(check, lines, dns):
-    errors, [warning] = check(f"search_domain=other.example\n{lines}", dns=dns)
-    assert not errors and "search domain home.example" in warning and "dns.resolv_conf" in warning
+def test_search_domain_with_a_wildcard_record_is_refused_until_pods_get_another_file(check, lines, dns):
+    for installed in (False, True):
+        errors, warnings = check(f"search_domain=other.example\n{lines}", installed=installed, dns=dns)
+        (error,) = [text for text in errors if "search domain home.example" in text]
+        assert "dns.resolv_conf" in error and not warnings
     assert check(lines, dns=dns | {"resolv_conf": "nameserver 192.168.1.1"}) == ([], [])
 
 
