@@ -18,6 +18,34 @@
     - name: Wait for etcd
       kubeforge.machine.ready: {names: [etcd]}
 
+    # A client that resumed a watch at one of SQLite's revisions would silently miss changes.
+    - name: Make etcd continue above SQLite's revisions
+      module_defaults:
+        kubeforge.machine.datastore: {store: etcd, data: /var/lib/etcd, owner: etcd}
+      block:
+        - name: Raise the revision in a copy of the unused etcd
+          kubeforge.machine.datastore:
+            operation: renumber
+            revision: "{{ kubeforge_data_revision }}"
+            member: "{{ kubeforge_etcd_restore_flags }}"
+
+        - name: Stop etcd
+          kubeforge.machine.unit: {name: etcd, state: stopped}
+
+        - name: Switch to the copy
+          kubeforge.machine.datastore: {operation: switch}
+          register: kubeforge_switch
+
+        - name: Remove the unused original
+          kubeforge.machine.shell:
+            script: rm -rf -- {{ kubeforge_switch.kept | quote }}
+
+        - name: Start etcd
+          kubeforge.machine.unit: {name: etcd}
+
+        - name: Wait for etcd again
+          kubeforge.machine.ready: {names: [etcd]}
+
     - name: Copy the data while writes are stopped
       block:
         - name: Stop the API server

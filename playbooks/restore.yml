@@ -35,12 +35,7 @@
         revision: "{{ kubeforge_data_revision | default(0) }}"
         # All members raise the revision in the same way, because their data must be identical.
         edit: "{{ ansible_play_hosts_all | map('extract', hostvars, ['kubeforge_restore', 'needs_edit']) is any }}"
-        member:
-          - "--name={{ etcd_name }}"
-          - "--initial-advertise-peer-urls=https://{{ '[' ~ etcd_address ~ ']' if ':' in etcd_address else etcd_address }}:2380"
-          - "--initial-cluster-token={{ etcd_cluster_token }}"
-          - "--initial-cluster={{ etcd_members | map(attribute='name') | zip(etcd_members | map(attribute='address')
-            | map('regex_replace', '^(.*:.*)$', '[\\1]') | map('regex_replace', '^(.*)$', 'https://\\1:2380')) | map('join', '=') | join(',') }}"
+        member: "{{ kubeforge_etcd_restore_flags }}"
 
 - name: Stop the API
   hosts: control_plane

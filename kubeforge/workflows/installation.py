@@ -13,6 +13,7 @@ from kubeforge import errors, fan_out, waiting
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.operations.backup import scheduled
+from kubeforge.operations.backup import stage as backup
 from kubeforge.operations.destruction import losses
 from kubeforge.operations.destruction import machines as destruction
 from kubeforge.operations.images import stage as archives
@@ -242,13 +243,15 @@ def _migrate_datastore(context: Context, outcome: Outcome) -> None:
         for machine in inventory.machines
         if ownership.belongs_to_cluster(outcome.facts[machine.name], fingerprint)
     )
-    converge.run(
-        msgspec.structs.replace(inventory, machines=installed_machines),
+    inventory = msgspec.structs.replace(inventory, machines=installed_machines)
+    converge.write_ansible_inventory(inventory, context.state, outcome.bundles)
+    converge.play(
+        inventory,
         context.state,
-        outcome.bundles,
         context.reporter.step,
         playbook="playbooks/datastore.yml",
         log_name="datastore",
+        arguments=("--extra-vars", f"kubeforge_data_revision={backup.revision_after_restore()}"),
     )
 
 

@@ -85,6 +85,12 @@ etcd_cluster_token: "{{ kubeforge_cluster_name }}"
 etcd_members: >-
   {{ dict(groups.etcd | map('extract', hostvars, 'kubeforge_node_name') | zip(kubeforge_etcd_addresses))
      | dict2items(key_name='name', value_name='address') }}
+kubeforge_etcd_restore_flags:
+  - "--name={{ etcd_name }}"
+  - "--initial-advertise-peer-urls=https://{{ '[' ~ etcd_address ~ ']' if ':' in etcd_address else etcd_address }}:2380"
+  - "--initial-cluster-token={{ etcd_cluster_token }}"
+  - "--initial-cluster={{ etcd_members | map(attribute='name') | zip(etcd_members | map(attribute='address')
+    | map('regex_replace', '^(.*:.*)$', '[\\1]') | map('regex_replace', '^(.*)$', 'https://\\1:2380')) | map('join', '=') | join(',') }}"
 etcd_unsupported_arch: "{{ 'arm64' if kubeforge_machine.architecture == 'aarch64' else '' }}"
 etcd_hardened: "{{ kubeforge_hardened }}"
 etcd_extra_flags: "{{ kubeforge_flags['etcd'] | default({}) }}"

@@ -203,6 +203,7 @@ def test_pdb_blocks_machine_removal_until_forced(cluster: Cluster) -> None:
 def test_embedded_store_control_plane_grows_to_three_etcd_members(
     cluster: Cluster, machines: Machines, tmp_path: Path
 ) -> None:
+    revision = cluster.get("configmap", "kept", namespace="default")["metadata"]["resourceVersion"]
     grown = machines.inventory("cp1", "cp2", "cp3", "w1")
     _write_inventory(cluster, grown)
     second_admin = Cluster(tmp_path, _NAME, grown)
@@ -223,6 +224,8 @@ def test_embedded_store_control_plane_grows_to_three_etcd_members(
     _run_state_command(cluster, "pull", "--force")
     cluster.kubectl("get", "configmap", "kept")
     assert _node_names(cluster) == ["cp1", "cp2", "cp3", "w1"]
+    watch = f"/api/v1/configmaps?watch=true&timeoutSeconds=5&resourceVersion={revision}"
+    assert '"code":410' in cluster.kubectl("get", "--raw", watch)
 
 
 def _control_plane_node_names(cluster: Cluster) -> list[str]:

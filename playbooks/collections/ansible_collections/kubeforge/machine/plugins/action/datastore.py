@@ -18,7 +18,7 @@ class ActionModule(RemoteAction):
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {
             "type": "str",
-            "choices": ["save", "inspect", "prepare", "switch", "change", "abandon"],
+            "choices": ["save", "inspect", "prepare", "renumber", "switch", "change", "abandon"],
             "required": True,
         },
         "store": {"type": "str", "choices": ["etcd", "sqlite"], "required": True},

@@ -12,11 +12,12 @@ options:
   operation:
     description: >-
       C(save) writes a snapshot. C(prepare) creates new data from the file while the old data stays in use.
+      C(renumber) is C(prepare) with a snapshot of the running store instead of the file.
       C(switch) swaps the two while the store is stopped, and keeps the old data. C(change) writes
       O(changes) to a running etcd. C(inspect) reports whether the machine supports O(revision).
       C(abandon) lets the API server start with an empty datastore, and renames a SQLite file.
     type: str
-    choices: [save, inspect, prepare, switch, change, abandon]
+    choices: [save, inspect, prepare, renumber, switch, change, abandon]
     required: true
   store:
     description: The type of datastore.

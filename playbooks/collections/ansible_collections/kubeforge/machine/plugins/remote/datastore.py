@@ -155,6 +155,12 @@ def stage_restored_data(params: dict[str, Any]) -> dict[str, Any]:
     return result
 
 
+def stage_renumbered_data(params: dict[str, Any]) -> dict[str, Any]:
+    """Stage the running datastore's own data with a raised revision."""
+    save_snapshot(params)
+    return stage_restored_data(params)
+
+
 def read_changes(params: dict[str, Any]) -> dict[str, bytes | None]:
     """Return new values by key, None for those to delete."""
     if not params.get("changes"):
@@ -285,6 +291,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     operation = {
         "save": save_snapshot,
         "prepare": stage_restored_data,
+        "renumber": stage_renumbered_data,
         "switch": activate_staged_data,
         "change": apply_key_changes,
         "abandon": abandon_lost_data,
