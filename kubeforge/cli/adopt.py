@@ -15,6 +15,7 @@ import typer
 from kubeforge import errors
 from kubeforge.config import hardening
 from kubeforge.cli import common, init_from, upstream_options
+from kubeforge.config import hardening
 from kubeforge.inventory import load, model
 from kubeforge.operations.rehearsal import report, runner
 from kubeforge.paths import expand_home
