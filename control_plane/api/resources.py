@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from control_plane.api import url_paths
+
 
 class GroupVersionResource(msgspec.Struct, frozen=True):
     """Where a resource lives: ``/api/v1`` for the core group, ``/apis/<group>/<version>`` otherwise."""
@@ -24,19 +26,28 @@ class GroupVersionResource(msgspec.Struct, frozen=True):
 
     @property
     def prefix(self) -> str:
-        return f"/apis/{self.group}/{self.version}" if self.group else f"/api/{self.version}"
+        return url_paths.group_version(self.group, self.version)
 
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
-        """URL path of the collection, of one object, or of a subresource of it."""
-        parts = [self.prefix]
+        """URL path of the collection, of one object, or of a subresource of it.
+
+        Raises: url_paths.InvalidPath.
+        """
+        path = self.prefix
         if self.namespaced and namespace:
-            parts.append(f"namespaces/{namespace}")
-        parts.append(self.resource)
-        if name:
-            parts.append(name)
-        if subresource:
-            parts.append(subresource)
-        return "/".join(parts)
+            path += f"/namespaces/{url_paths.segment(namespace, 'namespace')}"
+        path += f"/{url_paths.segment(self.resource, 'resource')}"
+        if name or subresource:
+            path += f"/{url_paths.segment(name, 'resource name')}"
+        for part in subresource.split("/") if subresource else ():
+            path += f"/{url_paths.segment(part, 'subresource')}"
+        return path
+
+    def object_path(self, namespace: str, name: str, subresource: str = "") -> str:
+        """Like ``path``, but an empty name is an error and does not mean the whole collection."""
+        if not name:
+            raise url_paths.InvalidPath("resource name may not be empty")
+        return self.path(namespace, name, subresource)
 
 
 def _core_resource(resource: str, kind: str, namespaced: bool = True) -> GroupVersionResource:

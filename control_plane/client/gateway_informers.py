@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from control_plane.api import url_paths
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
@@ -95,7 +96,9 @@ class Kinds:
         Raises: StatusError, Unavailable, msgspec.MsgspecError.
         """
         try:
-            resource_list = msgspec.json.decode(await self._client.raw("GET", f"/apis/{GROUP}/{version}"))
+            resource_list = msgspec.json.decode(
+                await self._client.raw("GET", url_paths.group_version(GROUP, version))
+            )
         except StatusError as error:
             if is_not_found(error):
                 return set()

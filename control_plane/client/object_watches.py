@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
+from control_plane.api import selectors
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.informer import Informer
@@ -50,7 +51,7 @@ class ObjectWatches:
                 self._client,
                 self._resource,
                 namespace=key.namespace,
-                field_selector=f"metadata.name={key.name}",
+                field_selector=f"metadata.name={selectors.escape_field_value(key.name)}",
                 clock=self._clock,
             )
             informer.on_change(self._on_change)

@@ -2,7 +2,7 @@
 
 API errors raise ``StatusError``, and connection errors ``Unavailable``. Like client-go, it retries 429
 responses after ``Retry-After``. It does not request compression, because server CPU is scarcer than bandwidth
-in a cluster.
+in a cluster. A name that cannot be part of a URL raises ``url_paths.InvalidPath``, a ``StatusError``.
 
 Source: k8s.io/client-go/rest.
 """
@@ -23,7 +23,7 @@ import msgspec
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, ObjectKey, ObjectT, key_of, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
-from control_plane.client import responses, streams
+from control_plane.client import limits, responses, streams
 from control_plane.client.config import ClientConfig
 from control_plane.client.responses import ObjectList as ObjectList
 from control_plane.client.responses import Unavailable as Unavailable
@@ -53,8 +53,8 @@ _METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=
 #: The idle timeout of a watch in seconds, twice the bookmark interval. A reloaded load balancer may keep
 #: connections to a dead server open, and TCP keepalive reaches only the load balancer.
 WATCH_SILENCE = 150.0
-#: The characters that need no escaping in a request target (RFC 3986), including existing escapes.
-_URL_SAFE_CHARS = "/:@!$&'()*+,;=~%?"
+#: The characters that need no escaping in a path (RFC 3986), including existing escapes.
+_URL_SAFE_CHARS = "/:@!$&'()*+,;=~%"
 
 Parameters = Mapping[str, str]
 Observer = Callable[[str, str, str, float | None], None]
@@ -215,9 +215,7 @@ class Client:
 
     def _request_target(self, path: str, params: Parameters | None) -> str:
         target = quote(urlsplit(self._config.server).path.rstrip("/") + path, safe=_URL_SAFE_CHARS)
-        if params:
-            target += ("&" if "?" in target else "?") + urlencode(params)
-        return target
+        return f"{target}?{urlencode(params)}" if params else target
 
     async def raw(
         self,
@@ -230,9 +228,11 @@ class Client:
         timeout: float | None = None,
         beside_watches: bool = False,
         accept: str = "",
-        max_bytes: int = 0,
+        max_bytes: int = limits.DOCUMENT_RESPONSE_BYTES,
     ) -> bytes:
         """Sends a request and returns the body. With ``beside_watches``, a GET uses the watch connection.
+
+        Build ``path`` with ``url_paths`` or a resource's ``path``. A query belongs in ``params``.
 
         Raises: StatusError for an error response, or Unavailable for a connection failure or a body of more
         than ``max_bytes``.
@@ -251,13 +251,9 @@ class Client:
                     else self._get_pool().exchange(method, target, headers, body)
                 )
                 async with asyncio.timeout(timeout or _REQUEST_TIMEOUT) as deadline, exchange as response:
-                    if max_bytes:
-                        data = await _read_limited_body(response.chunks(), max_bytes)
-                    else:
-                        data = await (
-                            response.read_body() if timeout else _read_body(response.chunks(), deadline)
-                        )
                     status, retry_after = response.status, response.retry_after
+                    limit = max_bytes if status < 300 else min(max_bytes, limits.OBJECT_RESPONSE_BYTES)
+                    data = await _read_body(response.chunks(), limit, None if timeout else deadline)
             except OSError as error:
                 self._notify_observers(method, "<error>")
                 raise Unavailable(f"{method} {path}: {type(error).__name__}: {error}") from error
@@ -286,13 +282,14 @@ class Client:
             params=params,
             body=None if body is None else self._encode_json(body),
             content_type=None if body is None else content_type,
+            max_bytes=limits.OBJECT_RESPONSE_BYTES,
         )
         return cast(ObjectT, responses.decode_body(responses.OBJECT, data, f"{method} {path}"))
 
     async def get(
         self, resource: GroupVersionResource, name: str, namespace: str = "", *, subresource: str = ""
     ) -> ObjectT:
-        return await self._request_json("GET", resource.path(namespace, name, subresource))
+        return await self._request_json("GET", resource.object_path(namespace, name, subresource))
 
     async def list(
         self,
@@ -320,7 +317,14 @@ class Client:
             params["continue"] = continue_token
         path = resource.path(namespace)
         accept_header = _METADATA_LIST if metadata_only else ""
-        data = await self.raw("GET", path, params=params, beside_watches=beside_watches, accept=accept_header)
+        data = await self.raw(
+            "GET",
+            path,
+            params=params,
+            beside_watches=beside_watches,
+            accept=accept_header,
+            max_bytes=limits.LIST_RESPONSE_BYTES,
+        )
         decoded_body = responses.decode_body(responses.LIST, data, f"GET {path}")
         items, meta = decoded_body.items or [], decoded_body.metadata or {}
         for item in items:
@@ -356,7 +360,7 @@ class Client:
         namespace: str = "",
         params: Parameters | None = None,
     ) -> ObjectT:
-        path = resource.path(namespace or namespace_of(obj), name_of(obj), subresource)
+        path = resource.object_path(namespace or namespace_of(obj), name_of(obj), subresource)
         response: ObjectT = await self._request_json("PUT", path, params, obj)
         _report_write(resource, response, params)
         return response
@@ -382,7 +386,7 @@ class Client:
             params["fieldManager"] = field_manager
         if force:
             params["force"] = "true"
-        path = resource.path(namespace, name, subresource)
+        path = resource.object_path(namespace, name, subresource)
         try:
             response: ObjectT = await self._request_json("PATCH", path, params, patch, patch_type)
         except StatusError as error:
@@ -415,7 +419,8 @@ class Client:
         }
         if preconditions:
             options["preconditions"] = preconditions
-        response: Object = await self._request_json("DELETE", resource.path(namespace, name), None, options)
+        path = resource.object_path(namespace, name)
+        response: Object = await self._request_json("DELETE", path, None, options)
         if observe := write_observer.get():
             key = ObjectKey(namespace if resource.namespaced else "", name)
             observe(responses.write_from_response(resource, key, response, is_deletion=True))
@@ -441,7 +446,13 @@ class Client:
             options["propagationPolicy"] = propagation_policy
         path, body = resource.path(namespace), self._encode_json(options)
         await self.raw(
-            "DELETE", path, params=params, body=body, content_type="application/json", accept=_METADATA_LIST
+            "DELETE",
+            path,
+            params=params,
+            body=body,
+            content_type="application/json",
+            accept=_METADATA_LIST,
+            max_bytes=limits.LIST_RESPONSE_BYTES,
         )
 
     async def watch(
@@ -474,12 +485,13 @@ class Client:
             params["fieldSelector"] = field_selector
         if skip_routine:
             params["skipRoutineUpdates"] = "true"
-        path = resource.path(namespace)
+        path, limit = resource.path(namespace), limits.OBJECT_RESPONSE_BYTES
         try:
             async with self.stream(path, params) as response:
                 self._notify_observers("GET", str(response.status))
                 if response.status >= 300:
-                    raise error_from_response(response.status, await response.read_body())
+                    async with asyncio.timeout(_REQUEST_TIMEOUT):
+                        raise error_from_response(response.status, await _read_body(response.chunks(), limit))
                 buffer = bytearray()
                 async for chunk in _with_idle_timeout(response.chunks(), WATCH_SILENCE):
                     *lines, partial_line = chunk.split(b"\n")
@@ -494,6 +506,8 @@ class Client:
                         if event.type == "ERROR":
                             raise StatusError.from_status(500, event.object)
                         yield event
+                    if len(buffer) > limit:
+                        raise ConnectionError(f"an event is larger than {limit} bytes")
         except (OSError, msgspec.DecodeError) as error:
             raise Unavailable(f"watch {path}: {type(error).__name__}: {error}") from error
 
@@ -505,25 +519,20 @@ def _report_write(
         observe(responses.write_from_response(resource, key_of(response), dict(response)))
 
 
-async def _read_body(chunks: AsyncIterator[bytes], deadline: asyncio.Timeout) -> bytes:
+async def _read_body(
+    chunks: AsyncIterator[bytes], max_bytes: int, deadline: asyncio.Timeout | None = None
+) -> bytes:
     """The whole body. The deadline moves for as long as it arrives at a useful rate."""
-    parts, size = [], 0
+    parts, size, next_progress = [], 0, _MIN_PROGRESS_BYTES
     async for chunk in chunks:
         parts.append(chunk)
         size += len(chunk)
-        if size >= _MIN_PROGRESS_BYTES and not deadline.expired():
-            size = 0
+        if size > max_bytes:
+            raise ConnectionError(f"the response is larger than {max_bytes} bytes")
+        if size >= next_progress and deadline is not None and not deadline.expired():
+            next_progress = size + _MIN_PROGRESS_BYTES
             deadline.reschedule(asyncio.get_running_loop().time() + _REQUEST_TIMEOUT)
     return b"".join(parts)
-
-
-async def _read_limited_body(chunks: AsyncIterator[bytes], max_bytes: int) -> bytes:
-    body = bytearray()
-    async for chunk in chunks:
-        body += chunk
-        if len(body) > max_bytes:
-            raise ConnectionError(f"the response is larger than {max_bytes} bytes")
-    return bytes(body)
 
 
 async def _with_idle_timeout(chunks: AsyncIterator[bytes], idle_seconds: float) -> AsyncIterator[bytes]:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from control_plane.api import scheme
+from control_plane.api import scheme, url_paths
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
@@ -64,7 +64,7 @@ async def discover_resources(client: Client) -> Discovered:
             if group.name in _GROUPS and (group.name, version.version) in _BUILT_IN:
                 continue
             try:
-                data = await client.raw("GET", f"/apis/{version.groupVersion}")
+                data = await client.raw("GET", url_paths.api_version(version.groupVersion))
             except (StatusError, Unavailable) as error:
                 discovery_result.failures[version.groupVersion] = str(error)
                 continue
@@ -84,9 +84,9 @@ async def discover_kinds(client: Client, group: str, version: str) -> frozenset[
     Raises: StatusError, Unavailable.
     """
     try:
-        data = await client.raw("GET", f"/apis/{group}/{version}")
+        data = await client.raw("GET", url_paths.group_version(group, version))
     except StatusError as error:
-        if is_not_found(error):
+        if is_not_found(error) or isinstance(error, url_paths.InvalidPath):
             return frozenset()
         raise
     return frozenset(row.kind for row in _decode_discovery_document(data, _Rows).resources)
@@ -103,9 +103,9 @@ async def resource_for_kind(
     if built_in is not None:
         return GroupVersionResource(group, version, built_in.resource, kind, built_in.namespaced)
     try:
-        data = await client.raw("GET", f"/apis/{group}/{version}" if group else f"/api/{version}")
+        data = await client.raw("GET", url_paths.group_version(group, version))
     except StatusError as error:
-        if is_not_found(error):
+        if is_not_found(error) or isinstance(error, url_paths.InvalidPath):
             return None
         raise
     for row in _decode_discovery_document(data, _Rows).resources:

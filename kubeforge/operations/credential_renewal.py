@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, resources
+from control_plane.api import meta, resources, url_paths
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
@@ -79,9 +79,7 @@ async def _stored_resources(api: rest.Client) -> list[resources.GroupVersionReso
     # The group of APIServices has no APIService itself.
     for spec in (*local_specs, {"group": "apiregistration.k8s.io", "version": "v1"}):
         group, version = spec.get("group", ""), spec["version"]
-        discovery = json.loads(
-            await api.raw("GET", f"/apis/{group}/{version}" if group else f"/api/{version}")
-        )
+        discovery = json.loads(await api.raw("GET", url_paths.group_version(group, version)))
         for entry in discovery["resources"]:
             if "/" not in entry["name"] and {"list", "update"} <= set(entry["verbs"]):
                 found[group, entry["name"]] = resources.GroupVersionResource(

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from control_plane.api import url_paths
 from kubeforge.testing import removal
 from kubeforge.testing.client import ApiError, Client
 
@@ -62,7 +63,7 @@ class Touched(NamedTuple):
 
     @property
     def path(self) -> str:
-        return f"{self.collection}/{self.name}"
+        return f"{self.collection}/{url_paths.segment(self.name, 'resource name')}"
 
 
 class Journal:
@@ -189,7 +190,7 @@ def _written_objects(event: dict[str, Any]) -> Iterator[Touched]:
     object_ref = event["objectRef"]
     response = event.get("responseObject") or {}
     group = object_ref.get("apiGroup", "")
-    base_path = f"/apis/{group}/{object_ref['apiVersion']}" if group else f"/api/{object_ref['apiVersion']}"
+    base_path = url_paths.group_version(group, object_ref["apiVersion"])
     if _is_namespaced(event):
         base_path += f"/namespaces/{object_ref['namespace']}"
     if event["verb"] == "deletecollection":

@@ -9,11 +9,10 @@ import contextlib
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Generic, TypeVar
-from urllib.parse import quote
 
 import msgspec
 
-from control_plane.api import quantity
+from control_plane.api import quantity, url_paths
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import parse_time
 from control_plane.api.resources import GroupVersionResource
@@ -68,8 +67,9 @@ def _time_of(text: str | None) -> datetime:
     return parse_time(text) if text else _NO_TIME
 
 
-def _segment(metric: str) -> str:
-    return quote(metric, safe=":@$&+=")
+def _path(prefix: str, namespace: str, *names: str) -> str:
+    segments = "/".join(url_paths.segment(name, "resource name") for name in names)
+    return f"{prefix}/namespaces/{url_paths.segment(namespace, 'namespace')}/{segments}"
 
 
 @contextlib.contextmanager
@@ -109,13 +109,13 @@ class MetricsClient:
         if not offered:
             raise ValueError(f"no custom metrics API ({_CUSTOM_GROUP}) registered")
         version = next((name for name in offered if name in _CUSTOM_VERSIONS), _CUSTOM_VERSIONS[0])
-        return f"/apis/{_CUSTOM_GROUP}/{version}"
+        return url_paths.group_version(_CUSTOM_GROUP, version)
 
     async def get_resource_metric(
         self, resource: str, namespace: str, selector: str, container: str = ""
     ) -> dict[str, Sample]:
         """Returns usage by pod, optionally for one container. Pods without the resource are omitted."""
-        path = f"{_RESOURCE}/namespaces/{namespace}/pods"
+        path = _path(_RESOURCE, namespace, "pods")
         samples: dict[str, Sample] = {}
         try:
             with _translate_metrics_errors("resource"):
@@ -135,7 +135,7 @@ class MetricsClient:
         self, metric: str, namespace: str, selector: str, metric_selector: str
     ) -> dict[str, Sample]:
         with _translate_metrics_errors("custom"):
-            path = f"{await self._custom_api_path()}/namespaces/{namespace}/pods/*/{_segment(metric)}"
+            path = _path(await self._custom_api_path(), namespace, "pods", "*", metric)
             items = await self._fetch_items(
                 "custom", path, _Value, labelSelector=selector, metricLabelSelector=metric_selector
             )
@@ -153,11 +153,9 @@ class MetricsClient:
     ) -> int:
         """Returns a custom metric of one object. For a Namespace, it always uses the HPA's own."""
         resource = f"{kind.resource}.{kind.group}" if kind.group else kind.resource
-        object_path = f"namespaces/{namespace}/{resource}/{name}"
-        if resource == "namespaces":
-            object_path = f"namespaces/{namespace}/metrics"
+        names = ("metrics",) if resource == "namespaces" else (resource, name)
         with _translate_metrics_errors("custom"):
-            path = f"{await self._custom_api_path()}/{object_path}/{_segment(metric)}"
+            path = _path(await self._custom_api_path(), namespace, *names, metric)
             items = await self._fetch_all(path, _Value, metricLabelSelector=metric_selector)
             if len(items) != 1:
                 problem = f"returned {len(items)} results when we asked for exactly one"
@@ -166,7 +164,7 @@ class MetricsClient:
 
     async def get_external_metric(self, metric: str, namespace: str, metric_selector: str) -> int:
         """The sum of all series that match. Adapters expect the name in lower case, as upstream sends it."""
-        path = f"{_EXTERNAL}/namespaces/{namespace}/{_segment(metric.lower())}"
         with _translate_metrics_errors("external"):
+            path = _path(_EXTERNAL, namespace, metric.lower())
             items = await self._fetch_items("external", path, _Value, labelSelector=metric_selector)
             return min(sum(quantity.milli_value(item.value) for item in items), _MAX_VALUE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.api import scheme, v1
+from control_plane.api import scheme, url_paths, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
@@ -34,9 +34,11 @@ async def served_versions(client: Client, group: str) -> list[str]:
     Raises: StatusError, Unavailable.
     """
     try:
-        document = msgspec.json.decode(await client.raw("GET", f"/apis/{group}", params={}), type=_Group)
+        document = msgspec.json.decode(
+            await client.raw("GET", url_paths.group(group), params={}), type=_Group
+        )
     except StatusError as error:
-        if is_not_found(error):
+        if is_not_found(error) or isinstance(error, url_paths.InvalidPath):
             return []
         raise
     except msgspec.DecodeError as error:

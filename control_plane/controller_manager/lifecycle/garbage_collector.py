@@ -358,7 +358,10 @@ class GarbageCollector:
         )
 
     async def _is_owner_absent(self, owner: v1.OwnerReference, node: Node) -> bool:
-        """Checks on the API server whether an owner is gone. An unknown kind counts as present."""
+        """Checks on the API server whether an owner is gone. An unknown kind counts as present.
+
+        Raises: StatusError, also for a name that no object can have. As upstream, that keeps the dependent.
+        """
         group, _, version = str(owner["apiVersion"]).rpartition("/")
         kind = str(owner["kind"])
         owner_resource = built_in_owner_resource(group, version, kind) or self._custom_resource_by_kind.get(

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from control_plane.api import url_paths
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object, name_of
 from control_plane.api.resources import GroupVersionResource
@@ -99,10 +100,10 @@ async def resolve_policy_kinds(client: Client, policy: Object) -> policy_check.K
     return policy_check.Kinds(kinds.get, cel_type_of)
 
 
-async def _fetch_json(client: Client, path: str) -> Object:
-    """Fetches a JSON document, or returns an empty one if the server responds with an error."""
+async def _fetch_json(client: Client, group: str, version: str, root: str = "") -> Object:
+    """Fetches a group version's document, or returns an empty one if the server responds with an error."""
     try:
-        response = await client.raw("GET", path)
+        response = await client.raw("GET", root + url_paths.group_version(group, version))
     except StatusError:
         return {}
     decoded_body: Any = msgspec.json.decode(response)
@@ -110,7 +111,7 @@ async def _fetch_json(client: Client, path: str) -> Object:
 
 
 async def _discover_kind(client: Client, rule_resource: policy_check.RuleResource) -> GroupVersionKind | None:
-    resource_list = await _fetch_json(client, f"/apis/{rule_resource.group}/{rule_resource.version}")
+    resource_list = await _fetch_json(client, rule_resource.group, rule_resource.version)
     for item in resource_list.get("resources") or ():
         if item.get("name") == rule_resource.resource:
             return GroupVersionKind(rule_resource.group, rule_resource.version, item.get("kind") or "")
@@ -118,7 +119,7 @@ async def _discover_kind(client: Client, rule_resource: policy_check.RuleResourc
 
 
 async def _fetch_openapi_document(client: Client, kind: GroupVersionKind) -> Object:
-    return await _fetch_json(client, f"/openapi/v3/apis/{kind.group}/{kind.version}")
+    return await _fetch_json(client, kind.group, kind.version, "/openapi/v3")
 
 
 def _custom_resource_cel_type(document: Object, kind: GroupVersionKind) -> Type | None:

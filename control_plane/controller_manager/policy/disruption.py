@@ -336,7 +336,7 @@ class DisruptionController:
     async def _has_scale(self, resource: GroupVersionResource) -> bool:
         if built_in := scheme.resource_for_kind(resource.group, resource.version, resource.kind):
             return any(item.name == "scale" for item in built_in.subresources)
-        listing = msgspec.json.decode(await self._client.raw("GET", f"/apis/{resource.api_version}"))
+        listing = msgspec.json.decode(await self._client.raw("GET", resource.prefix))
         return any(row.get("name") == f"{resource.resource}/scale" for row in listing.get("resources") or ())
 
     async def _disallow_disruptions(self, pdb: v1.PodDisruptionBudget, message: str) -> None:

@@ -39,7 +39,7 @@ async def check(
         return
     path = GroupVersionResource(
         resource.group, resource.version, resource.resource, resource.kind, resource.namespaced
-    ).path(entry.namespace, entry.name)
+    ).object_path(entry.namespace, entry.name)
     try:
         stored_body = await client.raw("GET", path) if resource.needs_conversion else entry.data
         obj = msgspec.json.decode(stored_body)

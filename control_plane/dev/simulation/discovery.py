@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import errors
+from control_plane.api import errors, url_paths
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 
@@ -20,7 +20,7 @@ _POLL_SECONDS: Final = 1.0
 async def wait_for_resource(client: rest.Client, api_version: str, kind: str) -> GroupVersionResource:
     """Waits until the kind is served and returns its resource."""
     group, _, version = api_version.rpartition("/")
-    path = f"/apis/{api_version}" if group else f"/api/{version}"
+    path = url_paths.group_version(group, version)
     has_waited = False
     while True:
         try:

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from control_plane.api import meta, resources, v1
+from control_plane.api import meta, resources, selectors, v1
 from control_plane.client import informer, rest
 from control_plane.lib import tasks
 from control_plane.lib.clock import Clock
@@ -94,7 +94,7 @@ class ObjectCache:
             self._client,
             _RESOURCES[kind],
             namespace=namespace,
-            field_selector=f"metadata.name={name}",
+            field_selector=f"metadata.name={selectors.escape_field_value(name)}",
             clock=self._clock,
         )
         source.on_change(lambda _: self._notify_pods(reference))

@@ -17,7 +17,7 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from control_plane.api import resources
+from control_plane.api import resources, url_paths
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
@@ -168,7 +168,7 @@ class _Server:
                 self._invalid_namespaces[name] = _namespace_error(rest.error_from_response(status, body))
                 continue
             account = {"metadata": {"name": "default"}}
-            await self._request("POST", f"/api/v1/namespaces/{name}/serviceaccounts", account)
+            await self._request("POST", resources.SERVICE_ACCOUNTS.path(name), account)
 
     async def _send_manifest(self, manifest: Manifest, *, persist: bool) -> ServerResponse:
         obj = manifest.object
@@ -185,7 +185,11 @@ class _Server:
             "fieldValidation": "Strict",
             **({} if persist else {"dryRun": "All"}),
         }
-        status, warnings, body = await self._request("POST", resource.path(namespace), obj, params)
+        try:
+            path = resource.path(namespace)
+        except url_paths.InvalidPath as invalid_path:
+            return ServerResponse(error=invalid_path)
+        status, warnings, body = await self._request("POST", path, obj, params)
         if status == 409 and manifest.name:
             path = resource.path(namespace, manifest.name)
             status, warnings, body = await self._request("PATCH", path, obj, params)

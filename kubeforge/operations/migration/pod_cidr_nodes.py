@@ -15,7 +15,7 @@ from http import HTTPStatus
 
 import msgspec
 
-from control_plane.api import address_reassignment, meta, node_addresses
+from control_plane.api import address_reassignment, meta, node_addresses, url_paths
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
@@ -87,7 +87,7 @@ async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource
 
 async def _discover(api: rest.Client, api_version: str) -> set[GroupVersionResource]:
     group, _, version = api_version.rpartition("/")
-    entries = json.loads(await api.raw("GET", f"/apis/{api_version}" if group else "/api/v1"))["resources"]
+    entries = json.loads(await api.raw("GET", url_paths.api_version(api_version)))["resources"]
     return {
         GroupVersionResource(group, version, entry["name"], entry["kind"], entry["namespaced"])
         for entry in entries

@@ -143,7 +143,7 @@ def collect_cluster_files(state: states.ClusterState) -> list[File]:
 
     async def collect_from_api(api: rest.Client) -> None:
         try:
-            checks = (await api.raw("GET", "/readyz?verbose")).decode(errors="replace")
+            checks = (await api.raw("GET", "/readyz", params={"verbose": "1"})).decode(errors="replace")
         except api_errors.StatusError as error:
             checks = error.message
         files.append(("cluster/readyz.txt", checks))

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from control_plane.api import meta, scheme
+from control_plane.api import meta, scheme, url_paths
 from control_plane.api.resources import CONFIG_MAPS, SECRETS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import api_session
@@ -95,7 +95,7 @@ async def _discover(api: rest.Client, groups: Collection[str]) -> dict[Api, _Ser
     served = {}
     for api_version in versions:
         group_name, _, version = api_version.rpartition("/")
-        path = f"/apis/{api_version}" if group_name else "/api/v1"
+        path = url_paths.api_version(api_version)
         for entry in json.loads(await api.raw("GET", path))["resources"]:
             if "list" in entry["verbs"]:
                 resource = GroupVersionResource(

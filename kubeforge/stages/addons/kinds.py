@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import urllib.parse
-
 import msgspec
 
 from control_plane.api import errors as api_errors
+from control_plane.api import url_paths
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
@@ -49,9 +48,9 @@ class DiscoveryCache:
         if not group:
             return (await self._discover_version("v1")).get(kind)
         try:
-            api_group = await self._get(f"/apis/{urllib.parse.quote(group, safe='')}")
+            api_group = await self._get(url_paths.group(group))
         except api_errors.StatusError as error:
-            if api_errors.is_not_found(error):
+            if api_errors.is_not_found(error) or isinstance(error, url_paths.InvalidPath):
                 return None
             raise
         versions = [api_group["preferredVersion"], *api_group["versions"]]
@@ -72,9 +71,10 @@ class DiscoveryCache:
     async def _discover_version(self, api_version: str) -> dict[str, GroupVersionResource]:
         if api_version not in self._resources_by_version:
             group, _, version = api_version.rpartition("/")
-            prefix = f"/apis/{api_version}" if group else f"/api/{version}"
             try:
-                resources = (await self._get(prefix)).get("resources") or ()
+                resources = (await self._get(url_paths.api_version(api_version))).get("resources") or ()
+            except url_paths.InvalidPath:
+                return {}
             except api_errors.StatusError as error:
                 if error.code not in (404, 503):  # 503: an aggregated API server is unavailable
                     raise

@@ -156,7 +156,7 @@ async def _send_apply_patch(
     params = {"fieldManager": FIELD_MANAGER, "fieldValidation": "Strict", "force": str(force).lower()}
     response = await api.raw(
         "PATCH",
-        resource.path(obj["metadata"].get("namespace", ""), obj["metadata"]["name"]),
+        resource.object_path(obj["metadata"].get("namespace", ""), obj["metadata"]["name"]),
         params=params | ({"dryRun": "All"} if dry_run else {}),
         body=msgspec.json.encode(obj),
         content_type="application/apply-patch+yaml",

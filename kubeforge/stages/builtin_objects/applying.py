@@ -107,7 +107,7 @@ async def _send(api: rest.Client, method: str, obj: Object, manager: str, *, dry
     params = {"fieldManager": manager} | ({"force": "true"} if is_apply else {})
     response = await api.raw(
         method,
-        _resource(obj).path(namespace_of(obj), name_of(obj)),
+        _resource(obj).object_path(namespace_of(obj), name_of(obj)),
         params=params | ({"dryRun": "All"} if dry_run else {}),
         body=msgspec.json.encode(obj),
         content_type=_APPLY if is_apply else "application/json",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, resources, validation_names
+from control_plane.api import meta, resources, url_paths
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge.stages.builtin_objects import workloads
@@ -142,11 +142,10 @@ async def get_object(
     api: rest.Client, resource: resources.GroupVersionResource, name: str, namespace: str = ""
 ) -> Object | None:
     """Raises: rest.Unavailable, api_errors.StatusError."""
-    # An owner reference can have any name, including one that would change the request, like `?watch=1`.
-    if validation_names.is_dns1123_subdomain(name):
-        return None
     try:
         found: Object = await api.get(resource, name, namespace)
+    except url_paths.InvalidPath:  # An owner reference can have any name.
+        return None
     except api_errors.StatusError as error:
         if api_errors.is_not_found(error):
             return None

@@ -228,7 +228,9 @@ async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, 
         limit.observe_state(node.name)
         while True:
             try:
-                await api.raw("GET", f"/api/v1/nodes/{node.name}/proxy/healthz", max_bytes=1 << 20)
+                await api.raw(
+                    "GET", api_resources.NODES.path("", node.name, "proxy/healthz"), max_bytes=1 << 20
+                )
                 break
             except api_errors.StatusError as error:
                 await limit.sleep(error.message, error=_unreachable_kubelet(node.name, error.message))
@@ -396,7 +398,7 @@ def stuck_pod_hint(pods: Iterable[Object], node: str) -> str:
 
 async def _read_client_log(api: rest.Client, *, failed: bool) -> str:
     try:
-        log = await api.raw("GET", f"/api/v1/namespaces/{NAMESPACE}/pods/client/log")
+        log = await api.raw("GET", api_resources.PODS.path(NAMESPACE, "client", "log"))
     except api_errors.StatusError:
         if not failed:
             raise

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from control_plane.api import meta, resources, scheme
+from control_plane.api import meta, resources, scheme, url_paths
 from control_plane.client import rest
 from control_plane.lib.tls import certificate_files
 from kubeforge import api_session, errors
@@ -129,6 +129,8 @@ async def _unserved_resources(api: rest.Client, service: meta.Object) -> AsyncIt
     """Yield the resources of a built-in API version that our server does not have."""
     group, version = service["spec"].get("group", ""), service["spec"]["version"]
     if group and meta.labels_of(service).get("kube-aggregator.kubernetes.io/automanaged") == "onstart":
-        for resource in json.loads(await api.raw("GET", f"/apis/{group}/{version}"))["resources"]:
+        for resource in json.loads(await api.raw("GET", url_paths.group_version(group, version)))[
+            "resources"
+        ]:
             if "/" not in resource["name"] and not scheme.lookup_resource(group, version, resource["name"]):
                 yield f"{resource['name']}.{version}.{group}"
