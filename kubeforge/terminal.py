@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+from kubeforge import vault_values
+
 _UNSAFE = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f"  # control characters, except tab and line feed
     r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069"  # bidirectional marks, overrides and isolates
@@ -16,6 +18,11 @@ _UNSAFE = re.compile(
 
 
 def escape(text: str) -> str:
+    """Hide the values from Ansible vaults, and escape control characters."""
+    return escape_controls(vault_values.hide(text))
+
+
+def escape_controls(text: str) -> str:
     """Replace the characters that control a terminal or reorder text with JSON's escape sequences.
 
     A JSON document keeps its meaning, and escaping twice changes nothing.

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from kubeforge import vault_values
 from tests.support import forked_programs
 
 # The same examples in every run, however busy the machine is. FUZZ_EXAMPLES, for those who look for more,
@@ -74,6 +75,12 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
         item.config.add_cleanup(stash[_FORK_SERVERS].close)
     with stash[_FORK_SERVERS].enabled():
         return (yield)
+
+
+@pytest.fixture(autouse=True)
+def _forget_vault_values() -> None:
+    """The values of one test's vault would be hidden in the output of all later tests."""
+    vault_values.forget()
 
 
 @pytest.fixture

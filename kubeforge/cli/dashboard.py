@@ -73,7 +73,7 @@ async def _serve_dashboard(cluster_view: cluster.Cluster, port: int, *, browser:
         raise errors.ConfigError(
             [f"cannot listen on local port {port}: {error.strerror}"], hint="omit --port to pick a free one"
         ) from error
-    output.echo(
+    output.echo_exactly(
         f"{cluster_view.name}: {url}\nAnybody on this computer who has this URL can view the cluster."
     )
     output.echo("Press Ctrl-C to stop.")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import typer
 
-from kubeforge import errors
+from kubeforge import errors, vault_values
 from kubeforge.cli import output
 from kubeforge.stages.bundle import cache
 
@@ -126,6 +126,6 @@ def _write_traceback() -> Path:
     directory = cache.default_root() / "crashes"
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{time.strftime('%Y%m%d-%H%M%S')}.log"
-    path.write_text(f"kubeforge {' '.join(sys.argv[1:])}\n\n{traceback.format_exc()}")
+    path.write_text(vault_values.hide(f"kubeforge {' '.join(sys.argv[1:])}\n\n{traceback.format_exc()}"))
     path.chmod(0o600)
     return path

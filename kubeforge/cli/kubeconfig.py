@@ -93,7 +93,7 @@ def kubeconfig(
     common.require_state(cluster_inventory, state)
     if user:
         issue = users.issue_certificate_kubeconfig if certificate else users.issue_kubeconfig
-        output.echo(
+        output.echo_exactly(
             api_session.run_coroutine(issue(cluster_inventory, state, user, groups, expires)), nl=False
         )
         common.stderr.print(f"It expires at {_format_local_time(expires)}.", markup=False, soft_wrap=True)
@@ -108,7 +108,7 @@ def kubeconfig(
         common.print_lines([f"Added the context {name} to {target}, and switched to it."])
     else:
         _renew_admin_kubeconfigs(cluster_inventory, state, now)
-        output.echo(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)
+        output.echo_exactly(state.kubeconfig if path else state.kubeconfig.read_text(), nl=path)
 
 
 def _renew_admin_kubeconfigs(

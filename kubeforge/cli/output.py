@@ -13,7 +13,7 @@ from rich import console as consoles
 from rich.segment import Segment
 from rich.text import Text
 
-from kubeforge import terminal
+from kubeforge import terminal, vault_values
 
 
 class Console(consoles.Console):
@@ -30,13 +30,22 @@ class Console(consoles.Console):
     def render(
         self, renderable: consoles.RenderableType, options: consoles.ConsoleOptions | None = None
     ) -> Iterable[Segment]:
+        if isinstance(renderable, Text):  # Wrapping could split a value.
+            renderable = renderable.copy()
+            renderable.plain = vault_values.hide(renderable.plain)
         for segment in super().render(renderable, options):
-            yield segment if segment.control else Segment(terminal.escape(segment.text), segment.style)
+            text = segment.text if segment.control else terminal.escape_controls(segment.text)
+            yield Segment(text, segment.style, segment.control)
 
 
 def echo(message: object, *, nl: bool = True, err: bool = False) -> None:
     """Print without wrapping or styles, and flush."""
     typer.echo(terminal.escape(str(message)), nl=nl, err=err)
+
+
+def echo_exactly(message: object, *, nl: bool = True) -> None:
+    """Print a kubeconfig or a path, which would not work if a name or address from a vault were hidden."""
+    typer.echo(terminal.escape_controls(str(message)), nl=nl)
 
 
 def confirm(question: str) -> bool:
@@ -61,8 +70,9 @@ Option = Annotated[Format, typer.Option("--output", "-o", help="With json, print
 
 
 def encode(document: object) -> str:
-    return msgspec.json.format(msgspec.json.encode(document), indent=2).decode() + "\n"
+    shown = vault_values.hide_in_data(msgspec.to_builtins(document))
+    return msgspec.json.format(msgspec.json.encode(shown), indent=2).decode() + "\n"
 
 
 def print_json(document: object) -> None:
-    sys.stdout.write(terminal.escape(encode(document)))
+    sys.stdout.write(terminal.escape_controls(encode(document)))

@@ -68,7 +68,7 @@ def push(inventory: common.InventoryOption = None, force: Force = False) -> None
 def path(inventory: common.InventoryOption = None) -> None:
     """Print the path of the local state directory."""
     _, state = common.open_cluster(inventory)
-    output.echo(state.root)
+    output.echo_exactly(state.root)
 
 
 for command in (pull, push, path):

@@ -35,9 +35,10 @@ from ansible.vars.manager import VariableManager
 
 from control_plane.api import yaml_merges
 from kubeforge import errors
-from kubeforge.inventory import ansible_errors, model, source_locations, text
+from kubeforge.inventory import ansible_errors, model, source_locations, text, vault_tracking
 
 controller.setup()
+vault_tracking.install()
 AnsibleInstrumentedConstructor.flatten_mapping = yaml_merges.flatten_mapping
 
 _SKIP_WARNINGS = re.compile(

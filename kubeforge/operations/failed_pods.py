@@ -13,7 +13,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import terminal
+from kubeforge import terminal, vault_values
 from kubeforge.stages.verify import stage as verify
 
 THRESHOLD = 100
@@ -68,4 +68,4 @@ async def _failure_reason(api: rest.Client, pod: Object) -> str:
     except api_errors.StatusError as error:
         if not api_errors.is_not_found(error):
             raise
-    return verify.pod_failure_reason(pod)[:_MAX_REASON_LENGTH]
+    return vault_values.hide(verify.pod_failure_reason(pod))[:_MAX_REASON_LENGTH]

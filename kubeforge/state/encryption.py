@@ -70,7 +70,8 @@ def decrypt(data: bytes, passphrase: str) -> bytes:
     if not is_encrypted(data):
         raise errors.StateError("the data is not encrypted: it has no Ansible vault header")
     try:
-        return bytes(_create_vault(passphrase).decrypt(data))
+        # Not `decrypt`, whose results count as the inventory's values; see `inventory.vault_tracking`.
+        return bytes(_create_vault(passphrase).decrypt_and_get_vault_id(data)[0])
     except AnsibleError as error:
         raise errors.StateError("the passphrase is wrong", hint=HINT) from error
 

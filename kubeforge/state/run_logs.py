@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 from pathlib import Path
 
+from kubeforge import vault_values
 from kubeforge.state import local as states
 
 HISTORY_DIRECTORY = "history"
@@ -22,3 +23,10 @@ def rotate_log(state: states.ClusterState, name: str) -> Path:
         for old in sorted(history.glob("*.log"))[:-KEPT]:
             old.unlink(missing_ok=True)
     return path
+
+
+def hide_vault_values(log: Path) -> None:
+    """Remove the values from Ansible vaults from a log that another program has written."""
+    text = log.read_text(encoding="utf-8", errors="replace")
+    if (shown := vault_values.hide(text)) != text:
+        states.write_atomic(log, shown)

@@ -31,6 +31,7 @@ PARTS = {
     "ansible.module_utils._internal._datatag:AnsibleTagHelper": "",
     "ansible.parsing.dataloader:DataLoader._get_file_contents": "self file_name",
     "ansible.parsing.dataloader:DataLoader._decrypt_if_vault_data": "self b_data",
+    "ansible.parsing.vault:VaultLib.decrypt_and_get_vault_id": "self vaulttext",
     "ansible.parsing.vault:VaultSecretsContext._current": "",
     "ansible.utils.display:Display._warning": "self warning",
     "ansible.plugins.inventory.ini:InventoryModule._parse": "self lines",

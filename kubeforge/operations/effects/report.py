@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from kubeforge import terminal
+from kubeforge import terminal, vault_values
 from kubeforge.operations.effects import model
 
 TITLE = "effect on workloads"
@@ -87,6 +87,7 @@ def _count(effect: model.WorkloadEffect) -> str:
 
 
 def clip(text: str) -> str:
+    text = vault_values.hide(text)
     return terminal.escape_line(text if len(text) <= MOST_CHARACTERS else f"{text[:MOST_CHARACTERS]}...")
 
 

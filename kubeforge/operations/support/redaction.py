@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
+from kubeforge import vault_values
 from kubeforge.operations.support import safe_values
 from kubeforge.operations.support.safe_values import MASK as MASK
 
@@ -133,6 +134,7 @@ class Scrubber:
         self._secret_encodings = sorted(encodings, key=len, reverse=True)
 
     def __call__(self, text: str) -> str:
+        text = vault_values.hide(text)
         for encoding in self._secret_encodings:
             text = text.replace(encoding, MASK)
         for pattern, replacement in _SECRET_PATTERNS:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import difflib
 import hashlib
 import re
 from collections.abc import Iterable
@@ -14,6 +13,7 @@ import yaml
 
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
+from kubeforge import vault_values
 from kubeforge.stages.builtin_objects import manifests
 
 LABEL = manifests.ADDON_LABEL
@@ -86,15 +86,21 @@ def strip_server_fields(obj: Object | None) -> Object:
     return {name: value for name, value in obj.items() if name != "status"} | {"metadata": metadata}
 
 
+class _DiffDumper(yaml.CSafeDumper):
+    """Writes the files in a ConfigMap line by line."""
+
+    def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
+
+
 def redacted_diff(before: Object | None, after: Object | None) -> str:
-    """Return a diff of two objects, with Secret values hidden."""
+    """Return a diff of two objects, with the values of Secrets and from Ansible vaults hidden."""
     old, new = (
-        yaml.dump(_redact_for_diff(obj, other_obj, label), Dumper=yaml.CSafeDumper, width=100).splitlines()
-        if obj
-        else []
+        # A folded line could split a value.
+        yaml.dump(_redact_for_diff(obj, other_obj, label), Dumper=_DiffDumper, width=1 << 30) if obj else ""
         for obj, other_obj, label in ((before, after, "old"), (after, before, "new"))
     )
-    lines = list(difflib.unified_diff(old, new, lineterm="", n=2))[2:]
+    lines = vault_values.diff(old, new)
     if len(lines) > _MAX_DIFF_LINES:
         lines = [*lines[:_MAX_DIFF_LINES], f"... {len(lines) - _MAX_DIFF_LINES} lines more"]
     return "\n".join(lines)

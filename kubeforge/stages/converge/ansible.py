@@ -23,7 +23,7 @@ from typing import TextIO
 
 import msgspec
 
-from kubeforge import child_processes, errors, resources
+from kubeforge import child_processes, errors, resources, vault_values
 from kubeforge.inventory import model, ssh_options
 from kubeforge.ssh import jump_hosts, masters, processes
 from kubeforge.stages.converge import events
@@ -202,6 +202,8 @@ def run(
         except BaseException:
             _stop_process_group(process)
             raise
+        finally:
+            run_logs.hide_vault_values(log_path)  # Ansible writes its own messages there.
     failures = tuple(events.collect_failures(received_events))
     if code and not failures:
         raise errors.ConvergeError(
@@ -223,7 +225,7 @@ def log_event(log: TextIO, event: events.Event) -> None:
         case "result":
             log.write(f"  {event.status:<11} {event.host}: {event.task} ({event.seconds:.2f} s)\n")
             for key, value in event.output.items():
-                log.write(f"    {key}: {value}\n")
+                log.write(vault_values.hide(f"    {key}: {value}\n"))
         case "retry":
             log.write(f"  retrying    {event.host}, {event.left} left\n")
         case "stats":

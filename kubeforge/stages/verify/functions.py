@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubeforge import vault_values
 from kubeforge.config import bgp
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
@@ -166,7 +167,7 @@ def run_on_machine(
         checks = service["functions"]
         service["functions"] = {check: checks[check] for check in checks if name_of(check) in FUNCTIONS}
     features = {
-        name: problem[:_MAX_PROBLEM_LENGTH]
+        name: vault_values.hide(problem)[:_MAX_PROBLEM_LENGTH]
         for name, problem in report["features"].items()
         if name in request.features
     }

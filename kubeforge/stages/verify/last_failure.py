@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import errors
+from kubeforge import errors, vault_values
 from kubeforge.inventory import model
 from kubeforge.state import journal
 from kubeforge.state import local as states
@@ -48,7 +48,8 @@ def recording(
     try:
         yield
     except errors.VerifyError as error:
-        reason = error.message.partition("\n")[0].removeprefix("the cluster is up, but ")[:_MAX_LENGTH]
+        message = vault_values.hide(error.message)
+        reason = message.partition("\n")[0].removeprefix("the cluster is up, but ")[:_MAX_LENGTH]
         if journal.write_record(_path(state), Record(reason, tuple(sorted(names | unverified)))):
             journal.share(state)
         raise

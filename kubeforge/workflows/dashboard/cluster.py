@@ -18,7 +18,7 @@ from control_plane.api.resources import EVENTS, NODES, PODS
 from control_plane.client import config, rest
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.services.cluster_autoscaler import messages
-from kubeforge import api_session, errors, terminal, waiting
+from kubeforge import api_session, errors, terminal, vault_values, waiting
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import health as backup_health
@@ -291,7 +291,8 @@ class Cluster:
         """
         key = (self.revision, int(time.time() // 30))
         if self._cached_snapshot[:2] != key:
-            document = msgspec.json.encode(self._build_snapshot(time.time())).decode()
+            snapshot = vault_values.hide_in_data(msgspec.to_builtins(self._build_snapshot(time.time())))
+            document = msgspec.json.encode(snapshot).decode()
             self._cached_snapshot = (*key, terminal.escape_json_values(document).encode())
         return self._cached_snapshot[2]
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterable
 
+from kubeforge import vault_values
 from kubeforge.stages.converge import events
 from kubeforge.workflows.decisions.model import KINDS as KINDS
 from kubeforge.workflows.decisions.model import Item as Item
@@ -62,8 +62,7 @@ def _items_from_prepared_diff(diff: events.Diff) -> list[Item]:
 
 
 def _unified_diff(diff: events.Diff) -> str:
-    old_text, new_text = str(diff.before or ""), str(diff.after or "")
-    lines = list(difflib.unified_diff(old_text.splitlines(), new_text.splitlines(), lineterm="", n=2))[2:]
+    lines = vault_values.diff(str(diff.before or ""), str(diff.after or ""))
     if len(lines) > _MAX_DIFF_LINES:
         lines = [*lines[:_MAX_DIFF_LINES], f"... {len(lines) - _MAX_DIFF_LINES} lines more"]
     return "\n".join(lines)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kubeforge import vault_values
 from kubeforge.dev import launch
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
@@ -113,3 +114,26 @@ def test_manifests_keep_claims_and_the_objects_that_own_one(site):
     assert (changes, len(notes)) == ([], 4)
     assert any("Database db/orders is kept: it owns the PVC orders-1" in note for note in notes)
     site.run("kubectl", "delete", "crd/databases.example.org")
+
+
+def test_plan_hides_vault_values_in_whatever_form_a_chart_gives_them(site):
+    template = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: vaulted}
+data:
+  quoted: {{ .Values.password | quote }}
+  encoded: {{ printf "user:%s" .Values.password | b64enc }}
+  json: {{ dict "password" .Values.password | toJson | quote }}
+  file: |{{ printf "level: %s\\nsecret: %s" .Values.level .Values.password | nindent 4 }}
+"""
+    addon = _chart(site, "vaulted", "default", template)
+    addon["chart"]["values"] = {"password": "Previous1", "level": "info"}
+    site.up(addon)
+    addon["chart"]["values"] = {"password": 'Xq7 "<é>" it\'s Wv5', "level": "debug"}
+    vault_values.add([addon["chart"]["values"]["password"]])
+    diff = site.plan(addon)["vaulted: update ConfigMap default/vaulted"]
+    changed = {" ".join(line.split()) for line in diff.splitlines() if line[0] in "+-"}
+    assert {line for line in changed if "(hidden" not in line} == {"- level: info", "+ level: debug"}
+    assert not any(part in diff for part in ("Previous1", "dXNlcj", "Xq7", "Wv5")), diff
+    site.up()

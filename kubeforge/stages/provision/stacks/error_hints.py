@@ -7,6 +7,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from kubeforge import vault_values
+
 
 class Explanation(msgspec.Struct, frozen=True):
     """A one-line error message and a hint on what to do."""
@@ -294,4 +296,5 @@ def _line_at_offset(text: str, offset: int) -> str:
 
 
 def _truncate(text: str) -> str:
+    text = vault_values.hide(text)
     return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[:_MAX_MESSAGE_LENGTH]}…"
