@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import re
 from collections.abc import Iterable
@@ -95,9 +96,10 @@ class _DiffDumper(yaml.CSafeDumper):
 
 def redacted_diff(before: Object | None, after: Object | None) -> str:
     """Return a diff of two objects, with the values of Secrets and from Ansible vaults hidden."""
+    # A folded line could split a value.
+    dump = functools.partial(yaml.dump, Dumper=_DiffDumper, width=1 << 30, allow_unicode=True)
     old, new = (
-        # A folded line could split a value.
-        yaml.dump(_redact_for_diff(obj, other_obj, label), Dumper=_DiffDumper, width=1 << 30) if obj else ""
+        dump(_redact_for_diff(obj, other_obj, label)) if obj else ""
         for obj, other_obj, label in ((before, after, "old"), (after, before, "new"))
     )
     lines = vault_values.diff(old, new)
