@@ -39,6 +39,8 @@ base_firewall_groups:
   pods: "{{ kubeforge_pod_networks.split(',') }}"
 base_firewall_pods: >-
   {{ kubeforge_pod_networks if kubeforge_manage_firewall and inventory_hostname in groups.cluster else '' }}
+base_firewall_services: "{{ kubeforge_service_cidr if base_firewall_pods else '' }}"
+base_firewall_exposes_pods: "{{ kubeforge_exposes_pods | default(false) }}"
 base_firewall_without_metadata: "{{ kubeforge_pod_networks if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
 base_volume_packages: "{{ kubeforge_volume_packages | default([]) if inventory_hostname in groups.cluster else [] }}"
 base_apt_proxy: "{{ kubeforge_apt_proxy | default({}) }}"

@@ -95,6 +95,12 @@ def _control_plane_addresses(inventory: model.Inventory, state: states.ClusterSt
     return sorted(addresses | {machine.address for machine in (*inventory.control_plane, *inventory.etcd)})
 
 
+def exposes_pods(inventory: model.Inventory) -> bool:
+    """Return whether the inventory asks for pod IPs that the network can reach."""
+    bgp = inventory.settings.network.bgp
+    return bool(bgp.peers) and "pods" in bgp.announce
+
+
 def cluster_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
     """Return the address groups that the rules name."""
     return {
@@ -102,6 +108,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_machine_sources": machine_addresses(inventory, state),
         "kubeforge_control_plane_sources": _control_plane_addresses(inventory, state),
         "kubeforge_router_sources": [peer.address for peer in inventory.settings.network.bgp.peers],
+        **({"kubeforge_exposes_pods": True} if exposes_pods(inventory) else {}),
     }
 
 
@@ -113,7 +120,11 @@ def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) 
         return
     yield from (rule.describe() for rule in machine_firewall_rules(inventory, machine))
     if machine in inventory.cluster:
-        yield f"forward traffic from and to {','.join(pod_networks.pod_cidrs(inventory))} (pods)"
+        pods = ",".join(pod_networks.pod_cidrs(inventory))
+        if exposes_pods(inventory):
+            yield f"forward traffic from and to {pods} (pods, which BGP announces)"
+        else:
+            yield f"forward traffic from {pods} (pods), and to them only from the cluster or a published port"
 
 
 def lockout_warnings(

@@ -15,6 +15,8 @@ base_firewall_rules: []
 base_firewall_groups: {}
 base_firewall_sources: []
 base_firewall_pods: ""
+base_firewall_services: ""
+base_firewall_exposes_pods: false
 base_firewall_port: 0
 base_firewall_gateway_ports: []
 base_firewall_without_metadata: ""

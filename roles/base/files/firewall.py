@@ -26,12 +26,13 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 PREFIX = "KUBEFORGE-"
+MACHINES = "machines"
 IPTABLES = {4: "iptables", 6: "ip6tables"}
 METADATA_TABLE = "inet kubeforge-metadata"
 METADATA = {4: "169.254.169.254, 168.63.129.16, 100.100.100.200", 6: "fd00:ec2::254, fd20:ce::254"}
@@ -83,18 +84,24 @@ class Rule(NamedTuple):
 
 
 class Configuration(NamedTuple):
-    """`forward` has the pod CIDRs whose traffic the machine routes."""
+    """`forward` has the pod CIDRs whose traffic the machine routes, and `services` the Service CIDRs.
+
+    Only pods and the group `machines` may connect to addresses in those, unless it `exposes_pods`.
+    """
 
     addresses: dict[str, list[str]]
     rules: list[Rule]
     forward: list[str]
     block_metadata: list[str]
+    services: Sequence[str] = ()
+    exposes_pods: bool = False
 
     @classmethod
     def read(cls, path: Path) -> Configuration:
         data = json.loads(sys.stdin.read() if str(path) == "-" else path.read_text())
         rules = [Rule(**{key: rule[key] for key in Rule._fields if key in rule}) for rule in data["rules"]]
-        return cls(data["groups"], rules, data["forward"], data["block_metadata"])
+        optional = {key: data[key] for key in cls._field_defaults if key in data}
+        return cls(data["groups"], rules, data["forward"], data["block_metadata"], **optional)
 
     def for_ip_version(self, version: int) -> Configuration:
         """Return the part for one IP version, which is empty if the cluster does not use it."""
@@ -106,11 +113,16 @@ class Configuration(NamedTuple):
             if is_used and (not rule.destination or _filter_by_ip_version([rule.destination], version))
         ]
         used_addresses = {name: addresses[name] for rule in rules for name in rule.sources}
+        forward = _filter_by_ip_version(self.forward, version)
+        if forward and addresses.get(MACHINES):
+            used_addresses[MACHINES] = addresses[MACHINES]
         return Configuration(
             used_addresses,
             rules,
-            _filter_by_ip_version(self.forward, version),
+            forward,
             _filter_by_ip_version(self.block_metadata, version),
+            _filter_by_ip_version(self.services, version),
+            self.exposes_pods,
         )
 
     @property
@@ -125,7 +137,7 @@ class ForeignTableError(Exception):
 NOTHING = Configuration({}, [], [], [])
 
 
-def _filter_by_ip_version(addresses: list[str], version: int) -> list[str]:
+def _filter_by_ip_version(addresses: Sequence[str], version: int) -> list[str]:
     return [address for address in addresses if (":" in address) == (version == 6)]
 
 
@@ -353,6 +365,22 @@ def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
     return None
 
 
+def _forward_rules(family: Configuration) -> Iterator[str]:
+    """Accept what pods send, and for pods: replies, the machines' traffic and that of published ports."""
+    yield from (f"-s {pods} -j ACCEPT" for pods in family.forward)
+    if family.exposes_pods:
+        yield from (f"-d {pods} -j ACCEPT" for pods in family.forward)
+        return
+    for pods in family.forward:
+        yield f"-d {pods} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
+        if MACHINES in family.addresses:
+            yield f"-d {pods} -j {PREFIX}{MACHINES.upper()}"
+    # Cluster IPs are translated too, but unlike NodePorts and hostPorts they are not meant for other clients.
+    for services in family.services if family.forward else ():
+        yield f"-m conntrack --ctorigdst {services} -j RETURN"
+    yield from (f"-d {pods} -m conntrack --ctstate DNAT -j ACCEPT" for pods in family.forward)
+
+
 def build_desired_chains(
     family: Configuration, version: int, present: Chains, restricted_ports: Collection[str]
 ) -> Chains:
@@ -365,11 +393,10 @@ def build_desired_chains(
         input_rules += [f"{match}-j {PREFIX}{name.upper()}" for name in rule.sources]
         if rule.public and rule.ports not in restricted_ports:
             input_rules.append(f"{match}-j ACCEPT")
-    forward_rules = [f"{direction} {pods} -j ACCEPT" for pods in family.forward for direction in ("-s", "-d")]
     chains = {}
     for hook, rules, other_hook in (
         ("INPUT", input_rules, "! --dst-type"),
-        ("FORWARD", forward_rules, "--dst-type"),
+        ("FORWARD", list(_forward_rules(family)), "--dst-type"),
     ):
         # One of the administrator's chains can get the packets of both hooks.
         is_nested = (default_verdict(present, hook) or (hook,))[0] != hook
@@ -494,7 +521,13 @@ def firewalld_files(configuration: Configuration, restricted: set[str]) -> dict[
             sources += [""] if rule.public and rule.ports not in restricted else []
             rules["HOST"] += [f"{start}{source}{match}<accept/></rule>" for source in sources]
         for pods in family.forward:
-            selectors = (f'<{direction} address="{pods}"/>' for direction in ("source", "destination"))
+            # firewalld itself accepts replies and translated connections, before any policy.
+            selectors = [f'<source address="{pods}"/>']
+            if family.exposes_pods:
+                selectors.append(f'<destination address="{pods}"/>')
+            elif MACHINES in family.addresses:
+                machines = f'<source ipset="kubeforge-{MACHINES}{version}"/>'
+                selectors.append(f'{machines}<destination address="{pods}"/>')
             rules["ANY"] += [f"{start}{selector}<accept/></rule>" for selector in selectors]
     for egress, name in (("HOST", "input"), ("ANY", "forward")):
         if rules[egress]:

@@ -61,9 +61,19 @@ argument_specs:
         elements: str
         default: []
       base_firewall_pods:
-        description: The pod CIDR whose traffic this machine forwards. Separate dual-stack CIDRs with a comma.
+        description: >-
+          The pod CIDR whose traffic this machine forwards. Only pods and the group C(machines) of O(base_firewall_groups) may
+          connect to its addresses directly. Separate dual-stack CIDRs with a comma.
         type: str
         default: ""
+      base_firewall_services:
+        description: The Service CIDR, which is not forwarded for other clients. Separate dual-stack CIDRs with a comma.
+        type: str
+        default: ""
+      base_firewall_exposes_pods:
+        description: Whether to forward connections from all sources to O(base_firewall_pods).
+        type: bool
+        default: false
       base_firewall_port:
         description: The API port to open to all sources, or 0 for none.
         type: int

@@ -58,6 +58,8 @@ firewall admits the cluster and hides the metadata service from pods:
     groups.machines=[192.0.2.11 192.0.2.12]
     groups.control=[192.0.2.11]
     forward=[10.244.0.0/16]
+    services=[10.96.0.0/12]
+    exposes_pods=false
     block_metadata=[10.244.0.0/16]
   default/w1 kubeforge-firewall: |
     ExecStartPre=/usr/bin/python3 -IS /etc/kubeforge/firewall.py /etc/kubeforge/firewall.json start

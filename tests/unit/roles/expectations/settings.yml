@@ -220,6 +220,7 @@ network.bgp.asn network.bgp.peers network.bgp.announce:
     peers.asn=64513
     peers.password=example
     announce=[pods]
+  examples/w1 /etc/kubeforge/firewall.json: exposes_pods=true
   examples/w1 packages(): names=bird2
   examples/w1 bird: state=stopped
   examples/w1 kube-network-bird: |

@@ -60,7 +60,9 @@ def check_forwarding(machine: feature_checks.Machine, params: dict[str, Any]) ->
             cidr = params.get("pod_cidr", "POD_CIDR")
             raise service_checks.Problem(
                 f"the nftables chain {table} {chain} drops what is forwarded to and from pods; "
-                f"allow that with: {rule} saddr {cidr} accept; {rule} daddr {cidr} accept"
+                "accept the cluster's machines as sources in it, and allow the rest with: "
+                f"{rule} saddr {cidr} accept; {rule} daddr {cidr} ct status dnat accept; "
+                f"{rule} daddr {cidr} ct state established,related accept"
             )
 
 
