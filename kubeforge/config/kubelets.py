@@ -49,8 +49,8 @@ class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
     system_reserved: dict[str, str] = {}
     """Resources that are reserved for the system: `{cpu: 500m, memory: 1Gi}`."""
     kube_reserved: dict[str, str] = {}
-    """Resources that are reserved for the Kubernetes components. [Control-plane machines have a
-    default](nodes.md#memory-reserved-for-the-control-plane)."""
+    """Resources that are reserved for the Kubernetes components. [Memory has a
+    default](nodes.md#reserved-memory)."""
     reserved_system_cpus: Annotated[
         str, msgspec.Meta(pattern=_CPUS, description="CPUs such as 0-1 or 0,2")
     ] = ""

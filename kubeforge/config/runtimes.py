@@ -53,8 +53,9 @@ class ContainerRuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
     endpoint: str = ""
     """The CRI socket of [an existing runtime](nodes.md#cri-o). If it is empty, KubeForge installs
     containerd."""
-    detect_nvidia: bool = True
-    """Adds the RuntimeClass `nvidia` if a node has [NVIDIA's runtime](nodes.md#nvidia-gpus)."""
+    detect_nvidia: bool = False
+    """Adds [the RuntimeClass `nvidia`](nodes.md#the-runtimeclass-nvidia) if a node has NVIDIA's runtime. Its
+    pods can use all GPUs of their node, and GPUs work without it."""
 
 
 def containerd_runtimes(runtimes: Mapping[str, RuntimeSettings]) -> list[dict[str, Any]]:

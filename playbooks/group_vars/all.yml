@@ -69,7 +69,7 @@ containerd_registry_logins: "{{ kubeforge_registry_logins }}"
 containerd_proxy_environment: "{{ kubeforge_proxy_environment | default({}) }}"
 containerd_runtimes: >-
   {{ kubeforge_runtimes | default([]) + ([{'name': 'nvidia', 'path': kubeforge_machine.nvidia_runtime}]
-     if kubeforge_detects_nvidia | default(true) and kubeforge_machine.nvidia_runtime | default('') else []) }}
+     if kubeforge_detects_nvidia | default(false) and kubeforge_machine.nvidia_runtime | default('') else []) }}
 # Preflight has checked that a Wasm runtime selects no other nodes than these. Debian's testing has no release number.
 containerd_runtime_packages: >-
   {{ (kubeforge_runtime_packages | default([]) + (kubeforge_wasm_packages | default([]) if kubeforge_machine.system == 'debian'
@@ -151,6 +151,7 @@ kube_apiserver_extra_files: "{{ kubeforge_adopted_files | default([]) }}"
 kube_apiserver_deny_external_ips: "{{ kubeforge_deny_external_ips | default(false) }}"
 kube_apiserver_tracing: "{{ kubeforge_tracing | default({}) }}"
 kube_apiserver_hardened: "{{ kubeforge_hardened }}"
+kube_apiserver_extends_tokens: "{{ not kubeforge_strict_token_expiry | default(false) }}"
 kube_apiserver_verify_kubelets: "{{ kubeforge_verify_kubelets }}"
 
 kube_scheduler_upstream: "{{ kubeforge_upstream['kube-scheduler'] | default({}) }}"
@@ -252,8 +253,10 @@ kubelet_cgroup_driver: "{{ kubeforge_cgroup_driver }}"
 kubelet_container_runtime_endpoint: "{{ kubeforge_cri_endpoint | default('unix:///run/containerd/containerd.sock') }}"
 kubelet_feature_gates: "{{ kubeforge_feature_gates }}"
 kubelet_log_verbosity: "{{ kubeforge_log_verbosity }}"
-# The memory in MiB that is reserved for the control plane: an eighth of the memory, from 1 to 4 GiB, but never more than half.
-kubeforge_reserved_memory: "{{ [[kubeforge_machine.memory // 2**23, 1024] | max, 4096, kubeforge_machine.memory // 2**21] | min }}"
+# The memory in MiB that pods cannot get. kubeforge/inventory/reserved_memory.py predicts it for plans and for autoscaling.
+kubeforge_reserved_memory: >-
+  {{ [[kubeforge_machine.memory // 2**23, 1024] | max, 4096, kubeforge_machine.memory // 2**21] | min if kubeforge_is_control_plane
+     else [[kubeforge_machine.memory // 2**24, 512] | max, 2048, kubeforge_machine.memory // 2**22] | min }}
 kubelet_config: >-
   {{ ({'address': '::'} if kubeforge_any_address == '::' else {})
      | combine({'kubeReserved': {'memory': kubeforge_reserved_memory ~ 'Mi'}} if kubeforge_reserves_memory | default(false) else {},

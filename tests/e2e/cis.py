@@ -109,7 +109,6 @@ FLAGS: dict[str, tuple[str, tuple[str, ...], Accept]] = {
     "1.2.27": ("kube-apiserver", ("encryption-provider-config",), is_set),
     "1.2.28": ("encryption", ("first-provider",), lambda value: value in ("aescbc", "kms", "secretbox")),
     "1.2.29": ("kube-apiserver", ("tls-cipher-suites",), has_only_strong_ciphers),
-    "1.2.30": ("kube-apiserver", ("service-account-extend-token-expiration",), equals("false")),
     "1.3.1": ("kube-controller-manager", ("terminated-pod-gc-threshold",), is_set),
     "1.3.2": ("kube-controller-manager", ("profiling",), equals("false")),
     "1.3.3": ("kube-controller-manager", ("use-service-account-credentials",), equals("true")),

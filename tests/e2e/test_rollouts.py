@@ -180,8 +180,10 @@ def test_flag_change_reaches_every_machine_with_special_characters_intact(cluste
 
 def test_control_plane_has_reserved_memory_and_oom_protection(cluster: Cluster) -> None:
     assert "kubeReserved" in cluster.on("cp1", "cat /var/lib/kubelet/config.yaml")
-    control, worker = (cluster.get("node", name)["status"]["allocatable"]["memory"] for name in ("cp1", "w1"))
-    assert int(worker.removesuffix("Ki")) - int(control.removesuffix("Ki")) >= 2**20
+    for name, reserved_kib in (("cp1", 2**20), ("w1", 2**19)):
+        status = cluster.get("node", name)["status"]
+        total, free = (int(status[key]["memory"].removesuffix("Ki")) for key in ("capacity", "allocatable"))
+        assert total - free >= reserved_kib
     for unit in ("etcd", "kube-apiserver", "cluster-dns"):
         assert cluster.on("cp1", f"systemctl show --value -p OOMScoreAdjust {unit}").strip() == "-999"
 

@@ -146,6 +146,9 @@ def test_nvidia_runtime_is_found_on_the_node_that_has_it(
 ) -> None:
     assert runtime_classes(cluster) == ["wasmtime"]
     install_nvidia_stand_in(cluster)
+    content = yaml.safe_load(cluster.inventory.read_text())
+    content["all"]["vars"]["kubeforge"]["container_runtime"] = {"detect_nvidia": True}
+    cluster.inventory.write_text(yaml.safe_dump(content))
     # This run also shows that the policy for signed images lets `up` verify the cluster.
     shell.run("kubectl apply -f examples/signed-images.yaml")
     try:
@@ -212,7 +215,7 @@ def test_settings_turn_off_after_an_interrupted_run(cluster: Cluster) -> None:
     content = yaml.safe_load(cluster.inventory.read_text())
     settings = content["all"]["vars"]["kubeforge"]
     del settings["runtimes"], settings["tracing"]
-    settings["container_runtime"] = {"detect_nvidia": False}
+    settings.pop("container_runtime", None)
     cluster.inventory.write_text(yaml.safe_dump(content))
     cluster.kubeforge("images forget", "--all")
     with cluster.start_up_in_background() as first:

@@ -33,6 +33,7 @@ from kubeforge.inventory import (
     hybrid,
     labels_and_taints,
     model,
+    reserved_memory,
     reserved_ports,
     ssh_options,
     upstream,
@@ -180,7 +181,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_pause_image": settings.images.pause or images.PAUSE,
         **({"base_allow_untested_os": True} if settings.allow_untested_os else {}),
         **_runtime_variables(settings),
-        **({} if inventory.detects_nvidia_runtime else {"kubeforge_detects_nvidia": False}),
+        **({"kubeforge_detects_nvidia": True} if inventory.detects_nvidia_runtime else {}),
         **tracing.ansible_variables(settings.tracing),
         **firewall.cluster_variables(inventory, state),
         "kubeforge_feature_gates": dict(settings.feature_gates),
@@ -200,6 +201,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **gateway_variables(inventory, state),
         "kubeforge_encryption_at_rest": state.encryption_config_file.exists(),
         "kubeforge_hardened": hardening.effective_hardening_level(settings, state) != "none",
+        "kubeforge_strict_token_expiry": settings.hardening in ("baseline", "restricted"),
         "kubeforge_deny_external_ips": settings.deny_external_ips,
         "kubeforge_clean_up_legacy_tokens": settings.clean_up_legacy_tokens,
         "kubeforge_verify_kubelets": state.verify_kubelets_marker.exists(),
@@ -406,9 +408,11 @@ def host_variables(
             result["kubeforge_kubelet_config"] = config
         if machine.kubelet.flags:
             result["kubeforge_kubelet_flags"] = dict(machine.kubelet.flags)
-        flags = inventory.settings.component_flags.get("kubelet", {})
-        if "control_plane" in machine.groups and not kubelets.has_custom_memory_reservation(
-            machine.kubelet, flags
+        if reserved_memory.has_default(
+            inventory.settings,
+            machine.kubelet,
+            machine.size,
+            is_control_plane="control_plane" in machine.groups,
         ):
             result["kubeforge_reserves_memory"] = True
     if hybrid.is_outside_cloud(machine):

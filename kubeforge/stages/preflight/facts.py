@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from control_plane.api import validation_names
+from control_plane.api import quantity, validation_names
 from kubeforge.config import network_plugins, runtimes
 from kubeforge.stages.base_tree import contents
 from kubeforge.stages.preflight import (
@@ -157,6 +157,9 @@ SCRIPT += f"""
 for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
 done
+echo nvidia_handler=$($as grep -m 1 -E 'runtimes[.]"?nvidia"?]' /etc/containerd/config.toml 2>/dev/null)
+echo reserved_memory=$($as sed -nE '/^[^ ]/h; /^  memory: /{{G; s/^  memory: (.*)\\n(kube|system)Reserved:/\\1/p}}' \\
+  /var/lib/kubelet/config.yaml 2>/dev/null | tr -d "'\\"")
 echo hybrid_cgroups=$(cat /sys/fs/cgroup/unified/cgroup.controllers 2>/dev/null)
 """
 _UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)
@@ -207,6 +210,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `os_like` are the distributions that it derives from, and `system_python` is its default Python.
     - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
     - `hidden_paths` lead through a symlink into a directory that the services cannot see.
+    - `reserved_memory` is what the installed kubelet's configuration keeps from pods, in bytes.
     - `uses_base_tree` is our decision that it gets the bundled system packages.
     """
 
@@ -257,6 +261,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     hidden_paths: dict[str, str] = {}
     lacks_overlayfs: bool = False
     has_nvidia_runtime: bool = False
+    has_nvidia_handler: bool = False
+    reserved_memory: int = 0
     has_hybrid_cgroups: bool = False
     sudo_requires_tty: bool = False
     selinux_enforcement: selinux.Enforcement = selinux.Enforcement()
@@ -380,6 +386,8 @@ def parse(text: str) -> Facts:
         image_file_system=values.get("image_file_system", ""),
         hidden_paths=symlinks.parse(text.splitlines()),
         has_nvidia_runtime=values.get("nvidia_runtime") == "yes",
+        has_nvidia_handler=bool(values.get("nvidia_handler")),
+        reserved_memory=sum(map(_parse_quantity, values.get("reserved_memory", "").split()[:2])),
         has_hybrid_cgroups=bool(values.get("hybrid_cgroups")),
         lacks_overlayfs=values.get("overlayfs") == "no",
         sudo_requires_tty=values.get("sudo_requires_tty") == "yes",
@@ -397,6 +405,13 @@ def parse(text: str) -> Facts:
         pod_ranges=tuple(filter(_is_network, values.get("pod_ranges", "").split())),
         flags=dict(word.split("=", 1) for word in values.get("flags", "").split() if "=" in word),
     )
+
+
+def _parse_quantity(text: str) -> int:
+    try:
+        return min(max(int(quantity.parse(text)), 0), 2**62)
+    except ValueError:
+        return 0
 
 
 def _parse_number(text: str) -> int:

@@ -174,9 +174,9 @@ def _kubelet_host_variable(
         # Upstream drops the thresholds that are not given, while our setting would add them.
         defaults = kubelet_configuration.KubeletConfiguration().eviction_hard
         config["evictionHard"] = dict.fromkeys(defaults, "0%") | config["evictionHard"]
-    if control_plane.API in machine_survey.programs:
-        # Our default reservation could leave too little for the pods that already run.
-        config["kubeReserved"] = {"memory": "0"} | config.get("kubeReserved", {})
+    # Our default reservation could leave too little for the pods that already run. `up` checks that, once the
+    # user deletes this.
+    config["kubeReserved"] = {"memory": "0"} | config.get("kubeReserved", {})
     if "reservedMemory" in config:
         config["reservedMemory"] = {
             str(reservation["numaNode"]): reservation["limits"] for reservation in config["reservedMemory"]

@@ -42,6 +42,7 @@ def decide(wanted: Inventory, observed: Observed, request: Request) -> Plan:
         *_machine_refusals(observed, membership, request),
         *_membership_refusals(observed, membership, request),
         *observed.software_refusals,
+        *observed.node_refusals,
     ]
     pending_upgrade = None
     control_plane = trust.of_control_plane(inventory, observed.facts).values()

@@ -54,7 +54,7 @@ def find_refusals(
             refusals += _nvidia_refusals(losing, await _users_of_nvidia_handler(api, pods))
         return refusals
 
-    return api_session.run(state, read, patience=api_session.Patience.SHORT)
+    return api_session.run(state, read)
 
 
 def added_reservations(inventory: model.Inventory, installed: Mapping[str, facts.Facts]) -> dict[str, int]:
@@ -110,7 +110,9 @@ def _nodes_that_lose_the_nvidia_handler(
     runtime = settings.container_runtime
     if runtime.detect_nvidia or runtime.endpoint or runtimes.NVIDIA in settings.runtimes:
         return []
-    return [name for name, found in installed.items() if found.has_nvidia_handler and found.has_nvidia_runtime]
+    return [
+        name for name, found in installed.items() if found.has_nvidia_handler and found.has_nvidia_runtime
+    ]
 
 
 async def _users_of_nvidia_handler(api: rest.Client, pods: Iterable[Object]) -> set[str]:
@@ -130,7 +132,7 @@ async def _users_of_nvidia_handler(api: rest.Client, pods: Iterable[Object]) -> 
         for owner in (await api.list(resource)).items:
             spec = owner["spec"].get("jobTemplate", owner)["spec"]["template"]["spec"]
             if spec.get("runtimeClassName") in classes:
-                users.add(f"{resource.kind} {meta.namespace_of(owner)}/{meta.name_of(owner)}")
+                users.add(f"{resource.kind} {meta.name_of(owner)} in {meta.namespace_of(owner)}")
     return users
 
 

@@ -35,7 +35,7 @@ from kubeforge.stages.verify import public_ports
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.workflows import limited_runs
-from kubeforge.workflows.decisions import consent
+from kubeforge.workflows.decisions import consent, node_defaults
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +93,7 @@ class Observed(msgspec.Struct, kw_only=True):
     migration_refusals: list[consent.Refusal] = []
     machine_refusals: list[consent.Refusal] = []
     software_refusals: list[consent.Refusal] = []
+    node_refusals: list[consent.Refusal] = []
 
     @property
     def remaining_members(self) -> dict[str, members.Member]:
@@ -173,6 +174,7 @@ def observe(
     if not observed.loss and not _has_failing_control_plane(observed):
         _observe_departures(observed, state)
         _observe_objects(observed, state, request)
+        _observe_node_defaults(observed, state, request)
     return observed
 
 
@@ -309,6 +311,16 @@ def _observe_departures(observed: Observed, state: states.ClusterState) -> None:
     replaced = observed.recognized.replaced - observed.recognized.lost
     removals = removal_plan.find_removals(observed.inventory, observed.remaining_members, replaced)
     observed.nodes = frozenset(drain.list_node_members(state) if removals.gone else ())
+
+
+def _observe_node_defaults(observed: Observed, state: states.ClusterState, request: Request) -> None:
+    try:
+        if assessment.is_installed(state):
+            observed.node_refusals = node_defaults.find_refusals(
+                observed.inventory, state, observed.facts, request.scope.limit
+            )
+    except api_session.ApiError as error:  # This run may be the API's repair.
+        observed.pending.notes.append(f"the effect of the nodes' defaults was not checked: {error.message}")
 
 
 def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:

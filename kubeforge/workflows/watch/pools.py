@@ -9,7 +9,7 @@ from control_plane.api import quantity
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge.config import cloud, cloud_layout, kubelets, local_machines, providers, schema
 from kubeforge.config.watch import WatchSettings
-from kubeforge.inventory import clouds, local_pools, members, model, pool_sizes
+from kubeforge.inventory import clouds, local_pools, members, model, pool_sizes, reserved_memory
 from kubeforge.state import local as states
 
 Pool = cloud.NodePool | local_machines.LocalPool
@@ -109,7 +109,10 @@ def _pool_allocatable(settings: schema.ClusterSettings, pool: local_machines.Loc
     else:
         size = local_machines.parse_size(pool.size)
     reserved_resources = kubelets.total_reserved(pool.kubelet)
-    memory = (size.memory or local_machines.host_memory_bytes()) - EVICTION_THRESHOLD_BYTES
+    capacity = size.memory or local_machines.host_memory_bytes()
+    memory = capacity - EVICTION_THRESHOLD_BYTES
+    if reserved_memory.has_default(settings, pool.kubelet, pool.size, is_control_plane=False):
+        memory -= reserved_memory.default_bytes(capacity, is_control_plane=False)
     return {
         "cpu": quantity.subtract(str(size.cpu or os.cpu_count() or 1), reserved_resources.get("cpu", "0")),
         "memory": quantity.subtract(str(memory), reserved_resources.get("memory", "0")),

@@ -14,6 +14,7 @@ kube_apiserver_shared_host: false
 kube_apiserver_deny_external_ips: false
 kube_apiserver_tracing: {}
 kube_apiserver_hardened: false
+kube_apiserver_extends_tokens: true
 kube_apiserver_program: /opt/kubeforge/venv/bin/kube-apiserver
 kube_apiserver_upstream: {}
 kube_apiserver_extra_files: []

@@ -93,6 +93,10 @@ argument_specs:
         description: Whether to write an audit log, accept only GCM cipher suites and disable profiling.
         type: bool
         default: false
+      kube_apiserver_extends_tokens:
+        description: Whether the service account tokens of pods stay valid for up to a year, for clients that read them only once.
+        type: bool
+        default: true
       kube_apiserver_program:
         description: The path of the executable.
         type: path

@@ -7,7 +7,6 @@ __kube_apiserver_audited: >-
      and ('audit-log-path' in kube_apiserver_extra_flags or 'audit-webhook-config-file' in kube_apiserver_extra_flags)) }}
 __kube_apiserver_hardening:
   profiling: false
-  service-account-extend-token-expiration: false
   tls-cipher-suites: "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,\
     TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"
 __kube_apiserver_audit:
@@ -46,6 +45,7 @@ __kube_apiserver_flags:
   requestheader-group-headers: X-Remote-Group
   requestheader-username-headers: X-Remote-User
   secure-port: "{{ kube_apiserver_secure_port }}"
+  service-account-extend-token-expiration: "{{ none if kube_apiserver_extends_tokens else false }}"
   service-account-issuer: "{{ kube_apiserver_service_account_issuer }}"
   service-account-key-file: "{{ __kube_apiserver_pki }}/sa.pub"
   service-account-signing-key-file: "{{ __kube_apiserver_pki }}/sa.key"

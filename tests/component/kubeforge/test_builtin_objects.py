@@ -151,8 +151,9 @@ def test_removed_keys_leave_applied_objects(cluster: Cluster) -> None:
 
 
 def test_nvidia_class_follows_the_nodes_and_spares_that_of_an_operator(cluster: Cluster) -> None:
-    def changes(is_found: bool | None, settings: dict[str, Any] | None = None) -> list[str]:
-        inventory, state = cluster.admin_host(settings or {})
+    def changes(is_found: bool | None, *, is_requested: bool = True) -> list[str]:
+        settings = {"container_runtime": {"detect_nvidia": True}} if is_requested else {}
+        inventory, state = cluster.admin_host(settings)
         inventory = msgspec.structs.replace(inventory, has_nvidia_runtime=is_found)
         planned = stage.plan_changes(inventory, state)
         applied = stage.run(inventory, state, "", lambda *_: None)
@@ -162,7 +163,7 @@ def test_nvidia_class_follows_the_nodes_and_spares_that_of_an_operator(cluster: 
     classes = "/apis/node.k8s.io/v1/runtimeclasses"
     assert [changes(None), changes(True), changes(None), changes(False)] == [[], ["create"], [], ["delete"]]
     assert changes(True) == ["create"] and cluster.get(f"{classes}/nvidia")["handler"] == "nvidia"
-    assert changes(True, {"container_runtime": {"detect_nvidia": False}}) == ["delete"]
+    assert changes(True, is_requested=False) == ["delete"]
     assert cluster.admin.post(classes, {"metadata": {"name": "nvidia"}, "handler": "theirs"}).status == 201
     assert changes(True) == changes(False) == []
     assert cluster.admin.request("DELETE", f"{classes}/nvidia").status == 200

@@ -1,4 +1,4 @@
-"""What a node with a default-deny firewall forwards to its pods. The neighbor routes their CIDR through it."""
+"""What a node with a default-deny firewall forwards to its pods. The neighbor has a route to them."""
 
 from __future__ import annotations
 

@@ -172,6 +172,7 @@ _HA = {
         "gvisor": {"path": "/opt/containerd-shim-runsc-v1", "config": "/etc/runsc.toml"},
     },
     "component_flags": {name: {"v": str(10 + position)} for position, name in enumerate(SERVICES)},
+    "container_runtime.detect_nvidia": True,
     "component_flags.etcd": {"snapshot-count": "5000"},
     "component_flags.kube-apiserver": {"audit-log-maxage": "90", "oidc-username-prefix": '{{ a }} "b" 5% $c'},
 }
@@ -341,7 +342,6 @@ CLUSTERS = {
             {
                 "cgroup_driver": "cgroupfs",
                 "runtimes": {"crun": {}, "wasmedge": {"node_selector": {"wasm": "yes"}}},
-                "container_runtime.detect_nvidia": False,
             }
         ),
         facts={"nvidia_runtime": NVIDIA},

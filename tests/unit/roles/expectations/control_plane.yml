@@ -54,7 +54,7 @@ API server listens and connects:
 new clusters are hardened:
   default/cp1 kube-apiserver: |
     --profiling=false
-    --service-account-extend-token-expiration=false
+    no --service-account-extend-token-expiration=...
     --encryption-provider-config=/etc/kubernetes/pki/encryption.yaml
     --audit-policy-file=/etc/kubernetes/audit-policy.yaml
     --audit-log-path=/var/log/kube-apiserver/audit.log

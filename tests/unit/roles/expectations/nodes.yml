@@ -80,6 +80,9 @@ containerd runs pods:
     plugins.io.containerd.grpc.v1.cri.cni.conf_dir=/etc/cni/net.d
     plugins.io.containerd.grpc.v1.cri.registry.config_path=/etc/containerd/certs.d
     ...enable_cdi=true
+    ...enable_unprivileged_ports=true
+    ...enable_unprivileged_icmp=true
+    no ...runtimes.nvidia...
     ...restrict_oom_score_adj=false
     ...disable_hugetlb_controller=false
     ...tolerate_missing_hugetlb_controller=true
@@ -89,6 +92,7 @@ containerd runs pods:
     ...runc.options.SystemdCgroup=true
     file 0644 root
     shared
+  default/w1 upstream/w1 containerd: LimitNOFILE=1048576
   default/w1 containerd: |
     reads=[/etc/containerd/config.toml /etc/kubeforge/containerd-proxy.env]
     restarted_by=/etc/containerd/config.toml
@@ -139,7 +143,7 @@ kubelet joins and runs pods:
     providerID=
     resolvConf=/etc/resolv.conf
     staticPodPath=/etc/kubernetes/manifests
-    no kubeReserved...
+    kubeReserved.memory=512Mi
     no address=...
   default/w1 kubelet: |
     --config=/var/lib/kubelet/config.yaml

@@ -77,7 +77,7 @@ software.versions.containerd software.versions.runc:
     KillMode=process
     Delegate=yes
     OOMScoreAdjust=-999
-    LimitNOFILE=1048576
+    still LimitNOFILE=1048576
     TasksMax=infinity
   upstream/w1 /usr/local/bin/ctr: file 0755 root
   upstream/w1 /etc/containerd/config.toml: plugins.io.containerd.cri.v1.runtime.cni.bin_dirs=[/opt/cni/bin]
@@ -125,7 +125,7 @@ upstream.version upstream.components:
   upstream/cp1 ClusterRoleBinding:kubeforge:upstream:kube-network: subjects.name=system:kube-networks
   upstream/cp1 ClusterRoleBinding:kubeforge:upstream:gateway-controller: subjects.kind=ServiceAccount
   upstream/cp1 metrics-relay: --components=companion-controllers=...
-  upstream/cp1 kubelet: ExecStartPost=-...kubelet-client-current.pem.../bin/rm --force /etc/kubernetes/bootstrap-kubelet.conf'
+  upstream/cp1 kubelet: ExecStartPost=-...kubelet-client-current.pem.../bin/rm --force /etc/kubernetes/bootstrap-kubelet.conf' sh "/var/lib/kubelet/pki"
 upstream.machines:
   upstream/w1 kubelet: program=/opt/kubeforge/software/kubelet-1.37.0/kubelet
   upstream/w1 kube-proxy: still program=/opt/kubeforge/venv/bin/kube-proxy
@@ -407,6 +407,7 @@ hardening:
     no podPidsLimit=...
   conflicting/w1 /etc/kubeforge/firewall.json: block_metadata=[]
   examples/cp1 kube-apiserver: still --profiling=false
+  examples/cp1 external/cp1 kube-apiserver: --service-account-extend-token-expiration=false
   examples/cp1 MutatingAdmissionPolicy:kubeforge-pod-security: |
     ..."pod-security.kubernetes.io/enforce": "restricted"...
     ...expression=!('pod-security.kubernetes.io/enforce' in ...
@@ -561,8 +562,8 @@ container_runtime.endpoint:
   external/cp1 shell(): script=endpoint=unix:///run/crio/crio.sock...
   external/cp1 ipv6/cp1 roles: no containerd
 container_runtime.detect_nvidia:
-  ha/cp2 /etc/containerd/config.toml: still ...runtimes.nvidia.options.BinaryName=/usr/bin/nvidia-container-runtime
-  moving-pods/cp1 /etc/containerd/config.toml: no ...runtimes.nvidia...
+  ha/cp2 /etc/containerd/config.toml: ...runtimes.nvidia.options.BinaryName=/usr/bin/nvidia-container-runtime
+  moving-pods/cp1 /etc/containerd/config.toml: still no ...runtimes.nvidia...
 tracing.endpoint tracing.sampling_rate_per_million:
   examples/cp1 kube-apiserver: |
     --tracing-config-file=/etc/kubernetes/kube-apiserver-tracing.yaml

@@ -66,6 +66,10 @@ the control plane reserves an eighth of the memory, from 1 to 4 GiB, and at most
   default/cp1 /var/lib/kubelet/config.yaml: kubeReserved.memory=1024Mi
   examples/cp1 /var/lib/kubelet/config.yaml: kubeReserved.memory=2048Mi
   ha/cp2 /var/lib/kubelet/config.yaml: kubeReserved.memory=4096Mi
+a worker reserves a sixteenth of the memory, from 512 MiB to 2 GiB, and at most a quarter:
+  conflicting/w1 /var/lib/kubelet/config.yaml: kubeReserved.memory=256Mi
+  default/w1 /var/lib/kubelet/config.yaml: kubeReserved.memory=512Mi
+  ha/w1 /var/lib/kubelet/config.yaml: kubeReserved.memory=2048Mi
 a small machine's services still get 512 MiB:
   conflicting/cp1 kubelet: MemoryMax=512M
   conflicting/cp1 kube-scheduler: MemoryMax=50%
