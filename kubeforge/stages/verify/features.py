@@ -53,13 +53,18 @@ class Finding(msgspec.Struct, frozen=True):
         return f"{message}. See `{self.log_command}`."
 
 
-async def read_expectations(api: rest.Client, inventory: model.Inventory) -> Expectations:
+async def nodes_without_driver(api: rest.Client, inventory: model.Inventory) -> frozenset[str]:
+    """Return the nodes whose driver of local volumes has not registered with the kubelet."""
     nodes = {machine.name for machine in table.machines_with(inventory, "node-storage")}
     for csi_node in (await api.list(CSI_NODES)).items if nodes else ():
         if any(driver["name"] == node_storage.DRIVER for driver in csi_node["spec"].get("drivers") or ()):
             nodes.discard(meta.name_of(csi_node))
-    addresses = await service_addresses.read(api, inventory)
-    return Expectations(addresses=addresses, unregistered_nodes=frozenset(nodes))
+    return frozenset(nodes)
+
+
+async def read_expectations(api: rest.Client, inventory: model.Inventory) -> Expectations:
+    nodes = await nodes_without_driver(api, inventory)
+    return Expectations(addresses=await service_addresses.read(api, inventory), unregistered_nodes=nodes)
 
 
 def required_units(inventory: model.Inventory, machine: model.Machine) -> list[str]:

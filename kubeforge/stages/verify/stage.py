@@ -1,6 +1,7 @@
 """The stage that waits for Ready nodes, then tests DNS and cross-node Service traffic from a pod.
 
 `machine_paths` tests the paths that start on machines, and every enabled feature, at the same time.
+So does `local_volume`, which mounts a volume.
 The test objects are in their own namespace, which is always removed.
 """
 
@@ -23,7 +24,7 @@ from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.verify import csi_driver, external_cni, last_failure, machine_paths
+from kubeforge.stages.verify import csi_driver, external_cni, last_failure, local_volume, machine_paths
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -298,13 +299,23 @@ async def _run_network_probe(
                 api, connected_inventory, state, probe, output, feature_machines, is_limited=is_limited
             )
         )
+        volume_nodes = {client_node, server_node, target_node}.intersection(feature_machines)
+        tasks = [paths]
+        if volume_nodes:
+            tasks.append(
+                asyncio.create_task(local_volume.check(api, inventory, NAMESPACE, volume_nodes, paths))
+            )
         try:
             # The client's failure comes first, because it explains the others.
-            pod_checks, outcome = _parse_passed_checks(await output), await paths
-            return machine_paths.Outcome((*pod_checks, *outcome.passed), outcome.warnings)
+            passed, warnings = _parse_passed_checks(await output), tuple[str, ...]()
+            for task in tasks:
+                outcome = await task
+                passed, warnings = passed + outcome.passed, warnings + outcome.warnings
+            return machine_paths.Outcome(passed, warnings)
         finally:
-            paths.cancel()
-            await asyncio.gather(paths, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
     finally:
         with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
             await _delete_namespace(api, wait=False)
@@ -338,6 +349,7 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
     limit = api_session.wait_for(api, PODS_DEADLINE, POLL)
     while True:
         pods = {pod["metadata"]["name"]: pod for pod in (await api.list(api_resources.PODS, NAMESPACE)).items}
+        pods = {name: pod for name, pod in pods.items() if not local_volume.is_ours(name)}
         for pod in pods.values():
             _raise_if_pod_rejected(pod)
         phase = (pods["client"].get("status") or {}).get("phase") if "client" in pods else "gone"
@@ -364,7 +376,11 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
             limit.observe_state(
                 {event["metadata"]["name"] for event in events if event.get("type") == "Normal"}
             )
-            has_warning = any(event.get("type") == "Warning" for event in events)
+            has_warning = any(
+                event.get("type") == "Warning"
+                and not local_volume.is_ours((event.get("involvedObject") or {}).get("name", ""))
+                for event in events
+            )
             is_only_slow = "client" in pods and not has_warning and all(map(_is_active, pods.values()))
             limit.timeout_seconds = SLOW_PODS_DEADLINE if is_only_slow else PODS_DEADLINE
         try:
