@@ -110,6 +110,7 @@
           - /run/kubeforge-vip.*
           - /opt/cni/bin/kubeforge-ipam
           - /opt/kubeforge
+          - "{{ kubeforge_kubelet_certificates | default('/var/lib/kubelet/pki') }}/kubelet-*.pem"
           - /var/lib/kubelet
           # In a directory that the administrator chose, only KubeForge's volumes are deleted.
           - "{{ volumes if kubeforge_node_storage_path | default(volumes) == volumes else kubeforge_node_storage_path ~ '/pvc-' ~ any_uid }}"

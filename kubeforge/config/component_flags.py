@@ -18,6 +18,7 @@ from control_plane.component_base.flag_tables import (
     kubelet,
 )
 from control_plane.component_base.flags import FlagSet, UsageError
+from kubeforge.config import fixed_locations
 
 TABLES: Final[Mapping[str, FlagSet]] = {
     module.COMMAND: module.FLAG_SET
@@ -30,13 +31,15 @@ _EXIT_IMMEDIATELY_FLAGS: Final = ("validate-only", "help", "version")
 
 
 def flag_error(component: str, flag: str, value: str) -> str:
-    """Return why a component would not start with a flag, or nothing."""
+    """Return why a component would not start with a flag or break others with it, or nothing."""
     if not _NAME.fullmatch(flag):
         return f"{flag!r} is not the name of a flag"
     if _CONTROL.search(value):
         return f"{value!r} has a control character"
     if flag in _EXIT_IMMEDIATELY_FLAGS and value.lower() not in ("false", "f", "0"):
         return f"with --{flag} the service would exit instead of running"
+    if problem := fixed_locations.flag_error(component, flag, value):
+        return problem
     table = TABLES.get(component)
     if table is None:
         return ""

@@ -28,7 +28,6 @@ _REPLACED_ITEMS = (
 """The items of lists that KubeForge sets, and what happens without each."""
 _WRITTEN_PATHS = (
     ("kube-apiserver", "audit-log-path", ("/var/log/kube-apiserver/", "/var/lib/kube-apiserver/")),
-    ("etcd", "wal-dir", ("/var/lib/etcd/",)),
 )
 """The flags that name a path to write to, and the directories that the unit's sandbox leaves writable."""
 

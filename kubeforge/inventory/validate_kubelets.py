@@ -47,6 +47,8 @@ def validate_kubelet_settings(inventory: model.Inventory) -> Iterator[tuple[sour
 def _flag_problem(flag: str, value: str) -> str:
     if flag.startswith("-"):
         return f"write the flag without dashes: {flag.lstrip('-')}"
+    if flag == "cert-dir":
+        return "this must be the same on all machines; set it in component_flags.kubelet"
     if field := _FIELDS.get(flag):
         setting_name = kubelet_configuration.FIELDS.get(field, "")
         is_setting = setting_name in kubelets.KubeletSettings.__struct_fields__

@@ -15,8 +15,6 @@ from kubeforge.state import local as states
 
 _RESPONSE_SECONDS = 5.0
 _RESTART = "playbooks/restart.yml"
-_LOCATION_FLAGS = {"etcd": {"data-dir"}, "kube-apiserver": {"datastore", "etcd-servers"}}
-"""With one of these in `component_flags`, the data is not where preflight looks for it."""
 
 
 def lost_datastore_error(inventory: model.Inventory, reason: str) -> errors.StateError:
@@ -37,14 +35,14 @@ def has_datastore_files(fact: facts.Facts) -> bool:
 
 def expects_datastore_files(inventory: model.Inventory, state: states.ClusterState) -> bool:
     """Return whether the cluster has had data, in the place where preflight looks for it."""
-    return bool(_previous_datastore_machines(inventory, state))
+    return bool(_previous_datastore_machines(state))
 
 
 def detect_loss_from_machines(
     inventory: model.Inventory, state: states.ClusterState, existing: Collection[str]
 ) -> str:
     """Return why the datastore is gone, given the provider's `existing` machines, or an empty string."""
-    holders = _previous_datastore_machines(inventory, state)
+    holders = _previous_datastore_machines(state)
     if not holders or any(name in existing for name in holders):
         return ""
     return f"the machines that held it do not exist ({', '.join(holders)})"
@@ -62,7 +60,7 @@ def detect_loss_from_facts(
     # A single API server can also have asked an etcd member that started a separate cluster.
     if refusing and _count_role_bindings(state) in (None, 0):
         return f"the API server on {', '.join(refusing)} has found it empty"
-    holders = _previous_datastore_machines(inventory, state)
+    holders = _previous_datastore_machines(state)
     if not holders:
         return ""
     if not any(map(has_datastore_files, facts_by_machine.values())) and all(
@@ -95,11 +93,8 @@ def allow_empty_datastore(
     states.write_atomic(state.uninitialized_marker, "")
 
 
-def _previous_datastore_machines(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
+def _previous_datastore_machines(state: states.ClusterState) -> list[str]:
     """Return the machines that held the data in the last run, or none if there is nothing to look for."""
-    flags = inventory.settings.component_flags
-    if any(names & set(flags.get(component, {})) for component, names in _LOCATION_FLAGS.items()):
-        return []
     if state.is_new_cluster or state.uninitialized_marker.exists():
         return []
     recorded_members = members.read(state).values()

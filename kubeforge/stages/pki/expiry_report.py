@@ -16,8 +16,10 @@ WARNING_PERIOD = datetime.timedelta(days=30)
 """How long before it expires a certificate without automatic renewal is reported."""
 
 SCRIPT = r"""
+kubelet=$(sed -nE 's/^ *--cert-dir=([^ ]*).*/\1/p' /etc/systemd/system/kubelet.service 2>/dev/null)
+kubelet=${kubelet:-/var/lib/kubelet/pki}
 for file in $(find /etc/kubernetes/pki -name '*.crt' 2>/dev/null) \
-  /var/lib/kubelet/pki/kubelet-client-current.pem /var/lib/kubelet/pki/kubelet-server-current.pem; do
+  $kubelet/kubelet-client-current.pem $kubelet/kubelet-server-current.pem; do
   text=$(sed -n '/BEGIN CERT/,/END CERT/p; /END CERT/q' $file 2>/dev/null | base64 -w0)
   [ -n "$text" ] && echo "certificate=$file $text"
 done
@@ -63,7 +65,7 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
             expires,
             f"{path} on {machine}",
             authority=is_ca,
-            renewed=path.startswith("/var/lib/kubelet/"),
+            renewed=path.endswith("-current.pem"),
             starts=starts,
         )
 

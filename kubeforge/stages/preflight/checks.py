@@ -7,13 +7,14 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from kubeforge.config import kubelets, network_plugins
-from kubeforge.inventory import members, model
+from kubeforge.inventory import members, model, moved_ports
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.preflight import (
     cidr_overlaps,
     facts,
     host_programs,
     immutable_settings,
+    moved_data,
     ownership,
     pod_requirements,
     port_conflicts,
@@ -78,6 +79,8 @@ def problems(
                     else _new_machine_problems(inventory, machine, machine_facts)
                 )
                 lines += [f"{machine.name}: {text}" for text in extra_problems]
+                moved = moved_data.find_problems(machine, machine_facts.moved_data) if is_member else ()
+                lines += [f"{machine.name}: {text}" for text in moved]
                 lines += _taken_unit_names(inventory, machine, machine_facts)
                 if is_adopted and machine_facts.uses_base_tree:
                     lines.append(
@@ -345,6 +348,8 @@ def _new_machine_problems(
         )
     if machine in inventory.cluster:
         yield from _disk_pressure_problems(inventory, machine, machine_facts)
+    if machine in inventory.control_plane and (problem := moved_ports.api_server_port_problem(inventory)):
+        yield problem
     roles = roles_of(inventory, machine)
     runs_program = {"etcd": "etcd" in roles, "haproxy": "load_balancer" in roles}
     runs_program["keepalived"] = runs_program["haproxy"] and inventory.has_virtual_ip

@@ -18,6 +18,7 @@ from kubeforge.stages.preflight import (
     host_network,
     host_programs,
     interpreter,
+    moved_data,
     proc_network,
     selinux,
     symlinks,
@@ -58,11 +59,12 @@ echo "identity=$($as cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\n')"
 echo "former=$($as ls /opt/kubeforge/releases 2>/dev/null | head -n 1)"
 echo authorities=$(for file in /etc/kubernetes/pki/ca.crt /etc/kubernetes/pki/etcd/ca.crt \
   /etc/haproxy/kubernetes-ca.crt; do $as sha256sum $file 2>/dev/null | cut -d ' ' -f 1; done)
+pki=$(unit_flag kubelet cert-dir)
 for kind in client server; do
   # A client certificate is of no use without the kubeconfig.
   [ $kind = client ] && ! $as test -e /etc/kubernetes/kubelet.conf && continue
   echo "kubelet_$kind=$($as sed -n '/BEGIN CERT/,/END CERT/p; /END CERT/q' \
-    /var/lib/kubelet/pki/kubelet-$kind-current.pem 2>/dev/null | grep -v CERT | tr -d '\n')"
+    "${pki:-/var/lib/kubelet/pki}/kubelet-$kind-current.pem" 2>/dev/null | grep -v CERT | tr -d '\n')"
 done
 # The current values of immutable settings.
 fixed='cluster-cidr|service-cluster-ip-range|cluster-domain|datastore|etcd-servers'
@@ -150,16 +152,18 @@ fi 2>/dev/null
   echo "$key=$local ${unit:--} ${name:--}"
 done
 """
+SCRIPT = moved_data.UNIT_FLAG + SCRIPT
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 SCRIPT += interpreter.SCRIPT + datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
 SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.script()
+SCRIPT += moved_data.SCRIPT
 SCRIPT += f"""
 for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
 done
 echo nvidia_handler=$($as grep -m 1 -E 'runtimes[.]"?nvidia"?]' /etc/containerd/config.toml 2>/dev/null)
-echo reserved_memory=$($as sed -nE '/^[^ ]/h; /^  memory: /{{G; s/^  memory: (.*)\\n(kube|system)Reserved:/\\1/p}}' \\
-  /var/lib/kubelet/config.yaml 2>/dev/null | tr -d "'\\"")
+reserved='/^[^ ]/h; /^  memory: /{{G; s/^  memory: (.*)\\n(kube|system)Reserved:/\\1/p}}'
+echo reserved_memory=$($as sed -nE "$reserved" /var/lib/kubelet/config.yaml 2>/dev/null | tr -d "'\\"")
 echo hybrid_cgroups=$(cat /sys/fs/cgroup/unified/cgroup.controllers 2>/dev/null)
 """
 _UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)
@@ -210,6 +214,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `os_like` are the distributions that it derives from, and `system_python` is its default Python.
     - `image_file_system` is the type of containerd's file system, with the ZFS version or XFS's `ftype=0`.
     - `hidden_paths` lead through a symlink into a directory that the services cannot see.
+    - `moved_data` has the paths, by flag, that installed services use instead of the usual ones.
     - `reserved_memory` is what the installed kubelet's configuration keeps from pods, in bytes.
     - `uses_base_tree` is our decision that it gets the bundled system packages.
     """
@@ -263,6 +268,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_nvidia_runtime: bool = False
     has_nvidia_handler: bool = False
     reserved_memory: int = 0
+    moved_data: dict[str, str] = {}
     has_hybrid_cgroups: bool = False
     sudo_requires_tty: bool = False
     selinux_enforcement: selinux.Enforcement = selinux.Enforcement()
@@ -388,6 +394,7 @@ def parse(text: str) -> Facts:
         has_nvidia_runtime=values.get("nvidia_runtime") == "yes",
         has_nvidia_handler=bool(values.get("nvidia_handler")),
         reserved_memory=sum(map(_parse_quantity, values.get("reserved_memory", "").split()[:2])),
+        moved_data=moved_data.parse(text.splitlines()),
         has_hybrid_cgroups=bool(values.get("hybrid_cgroups")),
         lacks_overlayfs=values.get("overlayfs") == "no",
         sudo_requires_tty=values.get("sudo_requires_tty") == "yes",

@@ -42,7 +42,7 @@ _FLAGS_SET_BY_ROLES = {
         "initial-cluster-state "
         "initial-cluster-token listen-client-urls listen-peer-urls cert-file key-file trusted-ca-file "
         "peer-cert-file peer-key-file peer-trusted-ca-file experimental-initial-corrupt-check "
-        "unsupported-arch"
+        "unsupported-arch wal-dir"
     ),
 }
 _KUBEFORGE_DEFAULTS = frozenset(

@@ -79,7 +79,8 @@ __kube_apiserver_unit:
        {'service-account-issuer': __kube_apiserver_issuers} if kube_apiserver_upstream else {}) }}
   user: kube-apiserver
   after: [etcd.service]
-  capabilities: "{{ 'CAP_NET_BIND_SERVICE' if kube_apiserver_secure_port | int < 1024 else '' }}"
+  capabilities: >-
+    {{ 'CAP_NET_BIND_SERVICE' if kube_apiserver_extra_flags.get('secure-port', kube_apiserver_secure_port) | int < 1024 else '' }}
   service: >-
     {{ ['StateDirectory=kube-apiserver kubeforge/kube-apiserver', 'StateDirectoryMode=0700',
         'Environment=KUBEFORGE_DATASTORE_RECORD=/var/lib/kubeforge/kube-apiserver',

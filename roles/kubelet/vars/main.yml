@@ -54,7 +54,8 @@ __kubelet_remove_token: "/bin/rm --force {{ __kubelet_flags['bootstrap-kubeconfi
 # Upstream's kubelet reports readiness before it has a certificate, and could not restart without the token.
 __kubelet_remove_token_later: >-
   /usr/bin/timeout 120 /bin/sh -c 'while [ -e {{ __kubelet_flags['bootstrap-kubeconfig'] }} ]
-  && [ ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ]; do sleep 0.5; done; {{ __kubelet_remove_token }}'
+  && [ ! -e "$$1/kubelet-client-current.pem" ]; do sleep 0.5; done; {{ __kubelet_remove_token }}' sh
+  {{ kubelet_extra_flags['cert-dir'] | default('/var/lib/kubelet/pki') | to_json(ensure_ascii=false) | replace('%', '%%') | replace('$', '$$') }}
 # Pods outlive the kubelet and the runtime, so a shutdown would wait 90 seconds for their processes.
 __kubelet_stop_pods: >-
   /bin/sh -c 'systemctl is-system-running | grep -qx stopping || exit 0; exec "$$@"' sh

@@ -101,9 +101,9 @@ def test_dnsmasq_conflicts_only_with_cluster_dns_on_port_53(tmp_path: Path) -> N
 
 
 def test_preflight_follows_flags_that_move_a_port(tmp_path: Path) -> None:
-    flags = {"metrics-server": {"secure-port": "4444"}, "kubelet": {"healthz-port": "0"}}
+    flags = {"kube-scheduler": {"secure-port": "4444"}, "kubelet": {"healthz-port": "0"}}
     inventory = inventory_with(tmp_path, component_flags=flags)
-    assert conflicts(inventory, "port=*:4443 - other\nport=*:10248 - other") == []
+    assert conflicts(inventory, "port=*:10259 - other\nport=*:10248 - other") == []
     assert conflicts(inventory, "port=*:4444 - other")
 
 
