@@ -73,7 +73,7 @@ def _moved_ports(settings: schema.ClusterSettings) -> Problems:
         health = (network.PROXY_HEALTH_PORT, "the cloud's load balancers check it")
         flags |= {("kube-proxy", flag): health for flag in ("healthz-bind-address", "healthz-port")}
         fields["healthzBindAddress"] = health
-    values = [
+    values: list[tuple[source_locations.Keys, object, tuple[int, str]]] = [
         ((*_FLAGS, component, flag), settings.component_flags.get(component, {}).get(flag), expected)
         for (component, flag), expected in flags.items()
     ]

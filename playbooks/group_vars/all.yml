@@ -262,7 +262,12 @@ kubelet_config: >-
      | combine({'kubeReserved': {'memory': kubeforge_reserved_memory ~ 'Mi'}} if kubeforge_reserves_memory | default(false) else {},
        {'tracing': kubeforge_tracing} if kubeforge_tracing is defined else {},
        kubeforge_kubelet_config | default({}), recursive=true) }}
-kubelet_extra_flags: "{{ kubeforge_flags['kubelet'] | default({}) | combine(kubeforge_kubelet_flags | default({})) }}"
+# The flag kube-reserved replaces the whole field, so it gets the default for memory too.
+kubeforge_reserving_flag: "{{ (kubeforge_flags['kubelet'] | default({})).get('kube-reserved', '') }}"
+kubelet_extra_flags: >-
+  {{ kubeforge_flags['kubelet'] | default({}) | combine(kubeforge_kubelet_flags | default({}),
+       {'kube-reserved': kubeforge_reserving_flag ~ ',memory=' ~ kubeforge_reserved_memory ~ 'Mi'}
+       if kubeforge_reserving_flag and kubeforge_reserves_memory | default(false) else {}) }}
 
 kube_proxy_upstream: "{{ kubeforge_upstream['kube-proxy'] | default({}) }}"
 kube_proxy_files: "{{ kubeforge_own_files }}"

@@ -47,6 +47,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         try:
             output = single.up()
             assert f"Cluster {_NAME} is up at https://{prefix}.11:6443" in output
+            assert "a pod mounts a local volume" in output and single.get("pv")["items"] == []
             assert f"KUBECONFIG={single.kubeconfig}" in shlex.split(output.partition("Use it:")[2])
             yield single
         finally:
@@ -59,6 +60,15 @@ def test_a_pod_is_reached_through_a_service(cluster: Cluster) -> None:
     cluster.apply(pod("client", fetch, restartPolicy="Never"), namespace="default")
     cluster.wait("pod/client", condition="jsonpath={.status.phase}=Succeeded", namespace="default")
     assert cluster.kubectl("logs", "client").startswith("OK web: web-")
+
+
+def test_pod_that_is_not_root_binds_port_80_pings_and_has_a_finite_file_limit(cluster: Cluster) -> None:
+    script = "httpd -p 80 && cat /proc/sys/net/ipv4/ping_group_range && ulimit -Hn"
+    spec = {"restartPolicy": "Never", "securityContext": {"runAsUser": 1000}}
+    cluster.apply(pod("unprivileged", container("sh", "-c", script), **spec), namespace="default")
+    cluster.wait("pod/unprivileged", condition="jsonpath={.status.phase}=Succeeded", namespace="default")
+    first_group, last_group, open_files = map(int, cluster.kubectl("logs", "unprivileged").split())
+    assert first_group <= 1000 <= last_group and open_files <= 1048576
 
 
 def test_second_up_command_changes_nothing(cluster: Cluster) -> None:

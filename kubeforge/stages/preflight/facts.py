@@ -162,8 +162,11 @@ for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
 done
 echo nvidia_handler=$($as grep -m 1 -E 'runtimes[.]"?nvidia"?]' /etc/containerd/config.toml 2>/dev/null)
-reserved='/^[^ ]/h; /^  memory: /{{G; s/^  memory: (.*)\\n(kube|system)Reserved:/\\1/p}}'
-echo reserved_memory=$($as sed -nE "$reserved" /var/lib/kubelet/config.yaml 2>/dev/null | tr -d "'\\"")
+echo reserved_memory=$(for kind in kube system; do
+  unit_flag kubelet $kind-reserved | grep . ||
+    $as sed -n "/^${{kind}}Reserved:/,/^[^ ]/s/^  memory: /memory=/p" \\
+      /var/lib/kubelet/config.yaml 2>/dev/null
+done | tr -d "'\\"" | sed -nE 's/.*memory=([^,]*).*/\\1/p')
 echo hybrid_cgroups=$(cat /sys/fs/cgroup/unified/cgroup.controllers 2>/dev/null)
 """
 _UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)

@@ -27,7 +27,8 @@ _ROLE_VARIABLES = {"data-dir": "etcd_data_dir", "datastore": "kube_apiserver_dat
 _MAX_PATH_LENGTH = 200
 SCRIPT = "".join(
     f"path=$(unit_flag {unit} {flag}); path=${{path#sqlite://}}\n"
-    f'$as test -e "$path" && ! $as test "$path" -ef {usual} && echo "moved_data={flag} $path"\n'
+    f'[ -n "$path" ] && $as test -e "$path" && ! $as test "$path" -ef {usual} &&\n'
+    f'  echo "moved_data={flag} $path"\n'
     for flag, (unit, usual) in _PLACES.items()
 )
 

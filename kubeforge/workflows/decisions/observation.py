@@ -249,7 +249,7 @@ def changes_tunnel(inventory: model.Inventory, found: facts.Facts) -> bool:
         return False
     flags = inventory.settings.component_flags.get("kube-network", {})
     is_vxlan = flags.get("mode", network.mode) == "vxlan"
-    return str(found.tunnel_port) != (flags.get("vxlan-port", str(network.vxlan_port)) if is_vxlan else "0")
+    return found.tunnel_port != (network.vxlan_port if is_vxlan else 0)
 
 
 def _observe_migration(

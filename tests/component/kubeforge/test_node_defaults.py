@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import facts, moved_data
 from kubeforge.workflows.decisions import consent, node_defaults
 from tests.component.kubeforge.test_builtin_objects import Cluster
 from tests.component.kubeforge.test_builtin_objects import cluster as cluster
@@ -64,20 +64,28 @@ def test_defaults_that_would_break_pods_are_refused_with_the_lines_to_add(cluste
 
 
 @pytest.mark.parametrize(
-    ("config", "reserved"),
+    ("config", "flag", "reserved"),
     [
-        ({"evictionHard": {"memory.available": "1Gi"}, "other": {"memory": "1Gi"}}, 0),
-        ({"kubeReserved": {"memory": "0"}}, 0),
-        ({"kubeReserved": {"cpu": "1", "memory": "1Gi"}, "systemReserved": {"memory": str(_GIB)}}, 2 * _GIB),
+        ({"evictionHard": {"memory.available": "1Gi"}, "other": {"memory": "1Gi"}}, "", 0),
+        ({"kubeReserved": {"memory": "0"}}, "", 0),
+        ({"kubeReserved": {"memory": "1Gi"}}, "--kube-reserved=cpu=1", 0),
+        ({}, "--system-reserved=memory=1Gi,cpu=1", _GIB),
+        (
+            {"kubeReserved": {"cpu": "1", "memory": "1Gi"}, "systemReserved": {"memory": str(_GIB)}},
+            "",
+            2 * _GIB,
+        ),
     ],
 )
 def test_facts_have_the_installed_reservation_and_handler(
-    tmp_path: Path, config: dict[str, Any], reserved: int
+    tmp_path: Path, config: dict[str, Any], flag: str, reserved: int
 ) -> None:
     (tmp_path / "config.yaml").write_text(yaml.safe_dump(config))
     handler = "nvidia" if reserved else "nvidia-cdi"
     (tmp_path / "config.toml").write_text(f'  [plugins."cri".containerd.runtimes.{handler}]\n')
-    script = facts.SCRIPT[facts.SCRIPT.index("echo nvidia_handler") :]
+    (tmp_path / "kubelet.service").write_text(f"ExecStart=kubelet \\\n  {flag}\n")
+    script = moved_data.UNIT_FLAG.replace("/etc/systemd/system", str(tmp_path))
+    script += facts.SCRIPT[facts.SCRIPT.index("echo nvidia_handler") :]
     script = script.replace("/var/lib/kubelet", str(tmp_path)).replace("/etc/containerd", str(tmp_path))
     found = facts.parse(
         subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stdout

@@ -268,7 +268,7 @@ _CUSTOM = {
         "audit-policy-file": "/srv/policy.yaml",
         "oidc-groups-prefix": "a\\b\nc",
     },
-    "component_flags.kubelet": {"cert-dir": "/srv/100% certificates"},
+    "component_flags.kubelet": {"cert-dir": "/srv/100% certificates", "kube-reserved": "cpu=100m"},
 }
 _CUSTOM_ROLE_VARIABLES = {
     "kube_apiserver_secure_port": 443,

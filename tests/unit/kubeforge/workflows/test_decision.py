@@ -147,7 +147,6 @@ def test_control_plane_can_move_without_a_worker_but_not_the_reverse(inventory, 
         ("", 0),
         ("network: {mode: vxlan, vxlan_port: 4790}", 4790),
         ("component_flags: {kube-network: {mode: vxlan}}", 8472),
-        ("network: {mode: vxlan}, component_flags: {kube-network: {vxlan-port: '4790'}}", 4790),
     ],
 )
 def test_tunnel_is_unchanged_if_it_follows_the_settings_or_the_flags(tmp_path, settings, port):

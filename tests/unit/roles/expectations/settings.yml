@@ -632,6 +632,7 @@ component_flags:
     --audit-policy-file=/srv/policy.yaml
     still --audit-log-path=/var/log/kube-apiserver/audit.log
     ExecStart=... "--oidc-groups-prefix=a\\b\nc"...
+  custom/cp1 kubelet: --kube-reserved=cpu=100m,memory=1024Mi
   custom/cp1 kubeforge-renewal: ReadWritePaths="-/srv/100%% certificates"
   adopted/cp1 custom/cp1 /etc/kubernetes/audit-policy.yaml: no file ...
   adopted/cp1 etcd: |
