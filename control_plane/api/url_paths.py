@@ -7,11 +7,11 @@ Source: k8s.io/client-go/rest/request.go (Name, Namespace, SubResource), net/url
 
 from __future__ import annotations
 
+import json
 import re
 from urllib.parse import quote
 
 from control_plane.api.errors import StatusError
-from control_plane.lib.go_quote import go_quote
 
 _is_plain = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]*").fullmatch
 _UNESCAPED = "$&+,:;=@*"
@@ -38,7 +38,7 @@ def segment(text: str, what: str) -> str:
     if text in (".", ".."):
         problems = [f"may not be '{text}'"]
     if problems:
-        raise InvalidPath(f"invalid {what} {go_quote(text[:_SHOWN_CHARS])}: [{' '.join(problems)}]")
+        raise InvalidPath(f"invalid {what} {json.dumps(text[:_SHOWN_CHARS])}: [{' '.join(problems)}]")
     return quote(text, safe=_UNESCAPED, errors="surrogatepass")
 
 
