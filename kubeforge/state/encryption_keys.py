@@ -9,9 +9,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from control_plane.api import yamltext
+from kubeforge import yaml_writer
 from kubeforge.state import local as states
 
 _MACHINE_PKI_DIRECTORY = "/etc/kubernetes/pki/"
@@ -49,7 +48,7 @@ def merge(configurations: Iterable[bytes]) -> bytes:
     rules = [rule for content in contents for rule in (parse(content) or {}).get("resources") or ()]
     unique_rules = [rule for index, rule in enumerate(rules) if rule not in rules[:index]]
     merged = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": _KINDS[0], "resources": unique_rules}
-    return yaml.safe_dump(merged, sort_keys=False).encode()
+    return yaml_writer.dump(merged).encode()
 
 
 def read(state: states.ClusterState) -> bytes:

@@ -18,6 +18,7 @@ from control_plane.api import node_storage as names
 from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
+from kubeforge import yaml_writer
 from kubeforge.config import dns, node_storage, software
 from kubeforge.inventory import hybrid, model, reserved_ports, upstream
 from kubeforge.inventory.features import table as features
@@ -58,6 +59,7 @@ def _environment(directory: Path) -> jinja2.Environment:
         trim_blocks=True,
     )
     environment.filters["b64"] = _base64
+    environment.filters["text"] = yaml_writer.scalar
     return environment
 
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 import fnmatch
 from typing import Any
 
-import yaml
-
+from kubeforge import yaml_writer
 from kubeforge.config import cloud, metal, providers, registries, schema
 from kubeforge.config.providers import interface
 
@@ -18,7 +17,7 @@ def render_cloud_config(settings: schema.ClusterSettings, outputs: cloud.CloudOu
     """Return the file's content. Before the stack exists, values from `outputs` are missing."""
     if provider := providers.CLOUDS.get(settings.provider):
         return provider.controller_config(settings.name, settings.cloud, outputs)
-    return yaml.safe_dump(metal.cloud_config(settings.metal_load_balancer), sort_keys=False)
+    return yaml_writer.dump(metal.cloud_config(settings.metal_load_balancer))
 
 
 def _image_patterns(settings: schema.ClusterSettings, registry: interface.Registry, name: str) -> list[str]:

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kubeforge import yaml_writer
 from kubeforge.config import (
     bgp,
     component_flags,
@@ -333,7 +334,7 @@ def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> d
     if inventory.settings.metal_load_balancer.node_addresses:
         ports = reserved_ports.for_cloud_config(inventory, _dns_port(inventory, state))
         config = metal.node_addresses_config(ports, has_gateway=inventory.settings.gateway.enabled)
-        result["kubeforge_cloud_config"] = yaml.safe_dump(config, sort_keys=False)
+        result["kubeforge_cloud_config"] = yaml_writer.dump(config)
     elif inventory.cloud_provider == "metal":
         settings = inventory.settings.metal_load_balancer
         result["kubeforge_load_balancer_addresses"] = list(settings.all_addresses)

@@ -11,9 +11,7 @@ import secrets
 from pathlib import Path
 from typing import Any
 
-import yaml
-
-from kubeforge import errors
+from kubeforge import errors, yaml_writer
 from kubeforge.stages.pki import encryption
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
@@ -70,7 +68,7 @@ class AdoptedKeyRotation:
             first_provider, *others = rule["providers"]
             del _local_keys(first_provider)[1:]
             rule["providers"] = [first_provider, *(other for other in others if not _local_keys(other))]
-        return yaml.safe_dump(configuration, sort_keys=False)
+        return yaml_writer.dump(configuration)
 
     def remove_old_key(self) -> None:
         if self._name_path.exists():
@@ -92,4 +90,4 @@ class AdoptedKeyRotation:
             ) from error
 
     def _write(self, configuration: dict[str, Any]) -> None:
-        states.write_atomic(self._path, yaml.safe_dump(configuration, sort_keys=False))
+        states.write_atomic(self._path, yaml_writer.dump(configuration))

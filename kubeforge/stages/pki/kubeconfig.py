@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import base64
 
-import yaml
-
 from control_plane.lib.tls import certificates
+from kubeforge import yaml_writer
 
 
 def render(
@@ -49,6 +48,4 @@ def render(
         "preferences": {},
         "users": [{"name": entry, "user": credentials}],
     }
-    return yaml.dump(
-        document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False, width=4096
-    )
+    return yaml_writer.dump(document, width=4096)

@@ -3,33 +3,17 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from control_plane.api import yaml_merges, yamltext
 from control_plane.lib.files import atomic_write
-from kubeforge import errors, paths
+from kubeforge import errors, paths, yaml_writer
 from kubeforge.state import local as states
 
 Document = dict[str, Any]
 _SECTIONS = ("clusters", "users", "contexts")
-_MAYBE_NOT_A_STRING = re.compile(r"[-+]?[._0-9]|[yYnN]$")
-
-
-class _Dumper(yaml.SafeDumper):
-    """Also quotes the strings that only kubectl takes for numbers or booleans, such as 089, 1e3 and y."""
-
-
-def _represent_string(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    style = '"' if _MAYBE_NOT_A_STRING.match(text) else None
-    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
-
-
-_Dumper.add_representer(str, _represent_string)
 
 
 def default_target(environment: Mapping[str, str] = os.environ) -> Path:
@@ -109,7 +93,7 @@ def merge_into_file(target: Path, state: states.ClusterState, name: str) -> None
             raise errors.StateError(
                 f"{target} is not a valid kubeconfig", hint="repair it, or name another file in KUBECONFIG"
             ) from error
-        content = yaml.dump(document, Dumper=_Dumper, sort_keys=False, width=4096).encode()
+        content = yaml_writer.dump(document, width=4096).encode()
         file = target.resolve()
         atomic_write.write(file, content, mode=states.PRIVATE_FILE, owner=_owner_to_keep(file))
     finally:
