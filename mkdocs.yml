@@ -25,6 +25,7 @@ nav:
   - Getting started:
       - tutorial.md
       - install.md
+      - inventory.md
       - production.md
       - adopt.md
       - coming-from.md

@@ -15,6 +15,7 @@ Cluster settings go under `kubeforge` in the inventory's `all.vars`, or in `grou
 nested keys: `network.mode` means `kubeforge: {network: {mode: ...}}`. A setting has the type of its default,
 or is a string unless its description says otherwise. Durations are written like `365d` or `1h30m`, and paths
 on the admin host are relative to the inventory. Keep passwords and keys in an Ansible vault.
+Several `kubeforge` blocks are [merged key by key](inventory.md#how-settings-are-merged).
 
 Unknown keys and invalid values are rejected, with their line numbers and the closest valid names. Some values
 that [older releases accepted](upgrade-notes.md#03-and-earlier) cause only a warning.

@@ -234,4 +234,6 @@ def _explain_decode_error(error: msgspec.ValidationError, type_hint: Any, value:
         return f"{actual_value} is not a valid choice; use one of: {', '.join(_allowed_values(type_hint))}"
     if "matching regex" in text or (text == "expected str, got float" and _pattern_description(type_hint)):
         return f"{value!r} is not valid; expected {_pattern_description(type_hint)}"
+    if text == "expected str, got bool":
+        return f"{text}; this is not a switch, and a word such as no needs quotes to be text"
     return text if "got" in text else f"{text}, found {value!r}"

@@ -1,6 +1,6 @@
 """Reads an inventory with Ansible, supporting all its formats, plugins, vaults and templates.
 
-Importing Ansible takes half a second, so only this module and `ansible_errors` do, and `load` imports them
+Importing Ansible takes half a second, so only this module and its helpers do, and `load` imports them
 lazily. Ansible caches globally: a new `AnsibleInventory` clears the caches and invalidates the previous one.
 Warnings about skipped parts of an inventory are treated as errors.
 """
@@ -11,16 +11,16 @@ import getpass
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from ansible import _internal as controller
 from ansible import constants
-from ansible._internal._datatag._tags import Origin, TrustedAsTemplate
 from ansible._internal._display_utils import DeferredWarningContext
 from ansible._internal._yaml._constructor import AnsibleInstrumentedConstructor
 from ansible.errors import AnsibleError
+from ansible.inventory.group import Group
 from ansible.inventory.manager import InventoryManager
 from ansible.module_utils._internal._datatag import AnsibleTagHelper
 from ansible.parsing import vault
@@ -28,18 +28,27 @@ from ansible.parsing.dataloader import DataLoader
 from ansible.parsing.utils.addresses import parse_address
 from ansible.plugins import loader as plugins
 from ansible.plugins.inventory import detect_range, expand_hostname_range
-from ansible.template import Templar
 from ansible.utils.collection_loader import AnsibleCollectionConfig
 from ansible.utils.display import Display
 from ansible.vars.manager import VariableManager
+from ansible.vars.plugins import get_vars_from_inventory_sources
 
 from control_plane.api import yaml_merges
 from kubeforge import errors
-from kubeforge.inventory import ansible_errors, model, source_locations, text, vault_tracking
+from kubeforge.inventory import (
+    ansible_errors,
+    ansible_hooks,
+    ansible_variables,
+    model,
+    source_locations,
+    text,
+    vault_tracking,
+)
 
 controller.setup()
 vault_tracking.install()
 AnsibleInstrumentedConstructor.flatten_mapping = yaml_merges.flatten_mapping
+ansible_hooks.install()
 
 _SKIP_WARNINGS = re.compile(
     r"Failed to parse|Unable to parse|Skipping|Found duplicate|No inventory was parsed"
@@ -136,7 +145,7 @@ class AnsibleInventory:
         vault.VaultSecretsContext._current = vault.VaultSecretsContext(secrets)
         files = [Path(path) for path in sources.paths if "," not in path]
         self.locations = source_locations.SourceLocations(files, _expand_host_pattern)
-        with DeferredWarningContext(variables={}) as warnings:
+        with DeferredWarningContext(variables={}) as warnings, ansible_hooks.reading():
             try:
                 # Use absolute paths as Ansible's commands do. It finds no group_vars for a bare file name.
                 paths = [path if "," in path else os.path.abspath(path) for path in sources.paths]
@@ -194,12 +203,12 @@ class AnsibleInventory:
                 self._inventory_manager.add_host(host, group)
         self._inventory_manager.reconcile_inventory()
 
-    def variables(self, host: str = "") -> Variables:
+    def variables(self, host: str = "") -> ansible_variables.Variables:
         """The variables of a host, or those of `all`.
 
         Raises: errors.ConfigError for files beside the inventory that cannot be read.
         """
-        with DeferredWarningContext(variables={}) as warnings:
+        with DeferredWarningContext(variables={}) as warnings, ansible_hooks.reading():
             try:
                 if host:
                     raw_vars = self._variable_manager.get_vars(
@@ -210,7 +219,26 @@ class AnsibleInventory:
             except AnsibleError as error:
                 raise ansible_errors.to_config_error(error, self.locations) from error
         self._reject_skipped_parts(warnings.get_warnings())
-        return Variables(raw_vars, self._loader, self.locations)
+        return ansible_variables.Variables(raw_vars, self._loader, self.locations)
+
+    def settings_outside(self, machines: Collection[str]) -> Iterator[tuple[str, str]]:
+        """Yield the location and owner of each `kubeforge` block that none of these hosts gets."""
+        manager = self._inventory_manager
+        used = {group.name for name in machines for group in manager.hosts[name].get_groups()} | {"all"}
+        groups = {name: Group(name) for name in model.GROUPS} | manager.groups
+        owners = {f"the group {name}": group for name, group in groups.items() if name not in used}
+        owners |= {f"the host {name}": host for name, host in manager.hosts.items() if name not in machines}
+        for owner, entity in owners.items():
+            try:
+                with DeferredWarningContext(variables={}), ansible_hooks.reading():
+                    from_files = get_vars_from_inventory_sources(
+                        self._loader, manager._sources, [entity], "all"
+                    )
+            except AnsibleError:
+                continue  # The files of unrelated hosts may be in a vault whose password we do not have.
+            for variables in (entity.vars, from_files):
+                for definition in ansible_hooks.definitions(variables, "kubeforge"):
+                    yield ansible_variables.locate_definition(definition, self.locations), owner
 
     def _variables_of_all_group(self) -> dict[str, Any]:
         """Return the variables of `all`, by way of a temporary host that is in no other group."""
@@ -238,96 +266,6 @@ class AnsibleInventory:
                 Display()._warning(warning)
 
 
-class Variables:
-    """A host's Ansible variables. Templates and vaults are evaluated on access."""
-
-    def __init__(
-        self, raw: dict[Any, Any], loader: DataLoader, locations: source_locations.SourceLocations
-    ) -> None:
-        # YAML reads names such as 8080 and `on` as other types. Text keeps its tag with the location.
-        self._raw_variables = {key if isinstance(key, str) else str(key): value for key, value in raw.items()}
-        self._templar = Templar(loader=loader, variables=self._raw_variables)
-        self._locations = locations
-
-    def __iter__(self) -> Iterator[str]:
-        """Names, without those that Ansible sets itself."""
-        return (str(name) for name in self._raw_variables if name not in constants.INTERNAL_STATIC_VARS)
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._raw_variables
-
-    def override(self, name: str, value: Any) -> None:
-        """Replace a variable, also in the templates that use it."""
-        self._raw_variables[name] = value
-
-    def raw_value(self, name: str) -> Any:
-        """Return the unevaluated variable. Hosts that get it from one definition share the object."""
-        return self._raw_variables[name]
-
-    def value(self, name: str, keys: source_locations.Keys) -> Any:
-        """Return a variable's fully evaluated value. `keys` is its location in messages.
-
-        Raises: errors.ConfigError if a template cannot be rendered or a vault cannot be decrypted.
-        """
-        self._record_location(next(key for key in self._raw_variables if key == name), keys)
-        return self._to_plain_value(self._raw_variables[name], keys)
-
-    def unevaluated_value(self, name: str) -> Any:
-        """Return a variable for Ansible to evaluate later, or None if a plain file cannot hold it."""
-        return _to_unevaluated_value(self._raw_variables[name])
-
-    def _record_location(self, key: Any, keys: source_locations.Keys) -> None:
-        origin = Origin.get_tag(key)
-        if origin and origin.path and origin.line_num:
-            self._locations.record_location(keys, origin.path, origin.line_num)
-
-    def _to_plain_value(self, value: Any, keys: source_locations.Keys) -> Any:
-        if isinstance(value, Mapping):
-            result = {}
-            for key, item in value.items():
-                child_keys = (*keys, str(key))
-                self._record_location(key, child_keys)
-                result[AnsibleTagHelper.as_native_type(key)] = self._to_plain_value(item, child_keys)
-            return result
-        if isinstance(value, (list, tuple)):
-            return [
-                self._to_plain_value(item, (*keys, str(number))) for number, item in enumerate(value, start=1)
-            ]
-        if not isinstance(value, (str, vault.EncryptedString)):
-            return AnsibleTagHelper.as_native_type(value)
-        try:
-            if isinstance(value, vault.EncryptedString):
-                return str(AnsibleTagHelper.as_native_type(str(value)))
-            rendered_value = self._templar.template(value)
-        except AnsibleError as error:
-            reason = ansible_errors.best_error_message(error)
-            raise errors.ConfigError(
-                [f"{self._locations.locate_key(keys)}: {reason}"],
-                hint=ansible_errors.hint_for_problems([reason]),
-            ) from error
-        return (
-            AnsibleTagHelper.as_native_type(rendered_value)
-            if isinstance(rendered_value, str)
-            else self._to_plain_value(rendered_value, keys)
-        )
-
-
-def _to_unevaluated_value(value: Any) -> Any:
-    if isinstance(value, Mapping):
-        result = {
-            AnsibleTagHelper.as_native_type(key): _to_unevaluated_value(item) for key, item in value.items()
-        }
-        return None if None in result.values() else result
-    if isinstance(value, (list, tuple)):
-        items = [_to_unevaluated_value(item) for item in value]
-        return None if None in items else items
-    if isinstance(value, vault.EncryptedString):
-        return None
-    if isinstance(value, str) and "{" in value and not TrustedAsTemplate.is_tagged_on(value):
-        return None  # a copy would lose `!unsafe` and be templated
-    return AnsibleTagHelper.as_native_type(value)
-
-
 def _expand_host_pattern(pattern: str) -> list[str]:
     """The hosts of a pattern such as `w[01:12]:2222`."""
     try:
@@ -342,5 +280,6 @@ def _clear_caches() -> None:
     if AnsibleCollectionConfig.collection_finder is None:
         plugins.init_plugin_loader()
     module = sys.modules.get("ansible.plugins.vars.host_group_vars")
+    ansible_hooks.clear()
     for cache_name in ("FOUND", "NAK", "CANONICAL_PATHS") if module else ():
         getattr(module, cache_name).clear()

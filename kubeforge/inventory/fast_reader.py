@@ -1,8 +1,9 @@
 """Reads simple inventories without Ansible, which is slow to import.
 
 A simple inventory is one YAML file that defines each group once, with no variable files, templates, vaults,
-host ranges or relevant Ansible settings. Ansible's rules then reduce to `PlainInventory.variables`. For
-anything else, and after any error, `load` uses Ansible. A test compares the two readers.
+host ranges, values to merge or relevant Ansible settings. Ansible's rules then reduce to
+`PlainInventory.variables`. For anything else, and after any error, `load` uses Ansible. A test compares the
+two readers.
 """
 
 from __future__ import annotations
@@ -10,14 +11,14 @@ from __future__ import annotations
 import configparser
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from kubeforge import errors
-from kubeforge.inventory import kubespray, model, source_locations, text, yaml_reader
+from kubeforge.inventory import kubespray, merging, model, scalar_text, source_locations, text, yaml_reader
 from kubeforge.paths import expand_home
 
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -46,7 +47,7 @@ class _NeedsAnsible(Exception):
 
 
 class Variables:
-    """A host's variables, like `ansible_reader.Variables` for values that need no evaluation."""
+    """A host's variables, like `ansible_variables.Variables` for values that need no evaluation."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
@@ -57,8 +58,14 @@ class Variables:
     def __contains__(self, name: str) -> bool:
         return name in self._values
 
-    def value(self, name: str, keys: source_locations.Keys) -> Any:
+    def value(self, name: str, keys: source_locations.Keys, *, is_imported: bool = False) -> Any:
         return self._values[name]
+
+    def definitions(self, name: str) -> dict[object, str]:
+        return {name: name} if name in self._values else {}
+
+    def last_definition_entry(self, name: str, key: str) -> Any:
+        raise NotImplementedError("inventories with several definitions are read by Ansible")
 
     def unevaluated_value(self, name: str) -> Any:
         return self._values[name]
@@ -83,6 +90,13 @@ class PlainInventory:
             self._add_group(name, group, "" if name == "all" else "all")
         if self._variables_by_host.keys() & self._group_variables.keys():
             raise _NeedsAnsible
+        groups = [variables for name, variables in self._group_variables.items() if name != "all"]
+        if any("kubeforge" in variables for variables in (*groups, *self._variables_by_host.values())):
+            raise _NeedsAnsible
+        for host in self._variables_by_host:
+            scopes = self._scopes(host)
+            if any(sum(name in scope for scope in scopes) > 1 for name in merging.VARIABLES):
+                raise _NeedsAnsible
 
     def _add_group(self, name: Any, content: Any, parent: str) -> None:
         if (
@@ -146,11 +160,18 @@ class PlainInventory:
         )
 
     def variables(self, host: str = "") -> Variables:
-        """Merge variables as Ansible does: deeper groups win, then later names, and the host over all."""
-        merged_variables = dict(self._group_variables.get("all", {}))
-        for group in self._groups_of(host) if host else ():
-            merged_variables |= self._group_variables[group]
-        return Variables(merged_variables | self._variables_by_host.get(host, {}))
+        return Variables({name: value for scope in self._scopes(host) for name, value in scope.items()})
+
+    def _scopes(self, host: str) -> list[dict[str, Any]]:
+        """Order variables as Ansible does: deeper groups win, then later names, and the host over all."""
+        groups = ["all", *(self._groups_of(host) if host else ())]
+        return [
+            *(self._group_variables.get(name, {}) for name in groups),
+            self._variables_by_host.get(host, {}),
+        ]
+
+    def settings_outside(self, machines: Collection[str]) -> Iterator[tuple[str, str]]:
+        return iter(())
 
 
 def read(sources: model.Sources) -> PlainInventory | None:
@@ -169,7 +190,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
         return None
     try:
         content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
-        return PlainInventory(path, yaml_reader.load_with_node_check(content, _check_plain_yaml))
+        return PlainInventory(path, yaml_reader.load_with_nodes(content, _plain_nodes))
     except (_NeedsAnsible, OSError, errors.ConfigError, yaml.YAMLError):
         return None
 
@@ -189,6 +210,12 @@ def _configured() -> bool:
         if any(set(config[section]) - _HARMLESS_SETTINGS for section in config.sections()):
             return True
     return False
+
+
+def _plain_nodes(root: yaml.Node) -> yaml.Node:
+    root = scalar_text.retag(root)
+    _check_plain_yaml(root)
+    return root
 
 
 def _check_plain_yaml(node: yaml.Node) -> None:

@@ -24,6 +24,7 @@ from kubeforge.inventory import (
     clouds,
     connection,
     fast_reader,
+    former_names,
     hybrid,
     kubespray,
     labels_and_taints,
@@ -33,6 +34,7 @@ from kubeforge.inventory import (
     model,
     plugin_values,
     pool_sizes,
+    scalar_text,
     source_locations,
     validate,
     validate_provisioned,
@@ -44,8 +46,9 @@ from kubeforge.state import local as states
 
 if typing.TYPE_CHECKING:
     from kubeforge.inventory import ansible_reader as readings
+    from kubeforge.inventory import ansible_variables
 
-    Variables = readings.Variables | fast_reader.Variables
+    Variables = ansible_variables.Variables | fast_reader.Variables
 Resolve = Callable[[str], str]
 KUBEFORGE_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _HINT = "correct the inventory; nothing was changed"
@@ -127,6 +130,8 @@ def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resol
             inventory = _with_pool_machines(reader, inventory)
     for name, problem in locator.endangered_files(inventory, sources):
         reader.add_problem((*reader.host_key_path(name), "ansible_connection"), problem)
+    for problem in () if reader.problems else former_names.problems(inventory, reader.last_block_name):
+        reader.add_problem((*source_locations.SETTINGS, "name"), problem)
     if not reader.problems:
         reader.problems += validate.validate_inventory(inventory, reader.locate_key)
         inventory = _with_invalid_values(reader, inventory, raw)
@@ -277,6 +282,8 @@ class Reader:
         """Variables that are set and have no effect, with advice."""
         self.unevaluable_variables: dict[str, str] | None = None
         """If it is set, it collects why variables cannot be evaluated, instead of `problems`."""
+        self.last_block_name: str | None = None
+        """The cluster's name by the last `kubeforge` block alone, if there are several."""
         self.locate_key = reading.locations.locate_key
         self.locator = locator.Locator(self.add_problem)
         self._checked_variable_names: set[str] = set()
@@ -319,10 +326,12 @@ class Reader:
         groups = self.roles_by_machine.get(name)
         return ("all", "children", groups[0], "hosts", name) if groups else ("all", "hosts", name)
 
-    def _evaluate_or_report(self, variables: Variables, name: str, keys: source_locations.Keys) -> Any:
+    def _evaluate_or_report(
+        self, variables: Variables, name: str, keys: source_locations.Keys, *, is_imported: bool = False
+    ) -> Any:
         """Evaluate a variable. On failure, record the error and return None."""
         try:
-            return variables.value(name, keys)
+            return variables.value(name, keys, is_imported=is_imported)
         except errors.ConfigError as error:
             if self.unevaluable_variables is not None:
                 hints = [error.hint] if "vault" in error.hint else []
@@ -379,14 +388,19 @@ class Reader:
         """Return the `kubeforge` variable, merged over the settings imported from kubespray."""
         global_variables = self._parsed_inventory.variables()
         self._reject_misspelled_variables(global_variables, ("all", "vars"))
-        raw = self._kubeforge_variable(global_variables)
+        scope = self._settings_scope(global_variables)
+        raw = {} if scope is None else self._evaluate_or_report(scope, "kubeforge", source_locations.SETTINGS)
+        default_name = schema.ClusterSettings().name
         if self._from_kubespray and self.roles_by_machine and isinstance(raw, dict | None):
             imported_settings = self._kubespray_settings()
             if tracking.TrackedValue(raw)["dns.provider"].value == "external" and imported_settings.pop(
                 "dns", None
             ):
                 self.unread_variables["the DNS variables"] = "dns.provider is external"
-            return result.deep_merge(imported_settings, raw or {})
+            default_name = imported_settings.get("name", default_name)
+            raw = result.deep_merge(imported_settings, raw or {})
+        if scope is not None and len(scope.definitions("kubeforge")) > 1 and not self.problems:
+            self.last_block_name = str(scope.last_definition_entry("kubeforge", "name") or default_name)
         return raw
 
     def tracked_variables(self, host: str, without: Collection[str]) -> tracking.TrackedValue:
@@ -398,7 +412,10 @@ class Reader:
                 unevaluated_value = variables.unevaluated_value(name)
                 content[name] = "(not evaluated)" if unevaluated_value is None else unevaluated_value
         return tracking.TrackedValue(
-            content, evaluate=lambda name: self._evaluate_or_report(variables, name, ("all", "vars", name))
+            content,
+            evaluate=lambda name: self._evaluate_or_report(
+                variables, name, ("all", "vars", name), is_imported=True
+            ),
         )
 
     def _kubespray_settings(self) -> result.Settings:
@@ -431,29 +448,38 @@ class Reader:
                     self.unread_variables[name] = (
                         f"{host} has another value than {first_machine}, whose value applies to all"
                     )
-        return imported_settings.settings
+        settings: result.Settings = scalar_text.settle(imported_settings.settings, schema.ClusterSettings)
+        return settings
 
-    def _kubeforge_variable(self, shared_variables: Variables) -> Any:
-        """Return the `kubeforge` variable. Any group may set it, but all hosts must agree."""
-        defining_scopes = [
-            scope
-            for scope in (shared_variables, *map(self._host_variables, self.roles_by_machine))
-            if "kubeforge" in scope
-        ]
-        if not defining_scopes:
-            return {}
-        raw = self._evaluate_or_report(defining_scopes[0], "kubeforge", source_locations.SETTINGS)
-        for candidate in defining_scopes[1:]:
-            if (
-                candidate.raw_value("kubeforge") is not defining_scopes[0].raw_value("kubeforge")
-                and candidate.value("kubeforge", source_locations.SETTINGS) != raw
-            ):
-                self.add_problem(
-                    source_locations.SETTINGS,
-                    "machines have different values; set it once, for the group all",
-                )
-                break
-        return raw
+    def _settings_scope(self, shared_variables: Variables) -> Variables | None:
+        """Return variables that have the `kubeforge` blocks. Any group may have one, but hosts must agree."""
+        for location, owner in self._parsed_inventory.settings_outside(self.roles_by_machine):
+            self.problems.append(
+                f"{location}: these settings would have no effect, because {owner} is not part of the "
+                "cluster's listed machines; move them to the group all, or remove them"
+            )
+        candidates = [self._host_variables(name) for name in self.roles_by_machine] or [shared_variables]
+        scopes = {
+            tuple(scope.definitions("kubeforge")): scope for scope in candidates if "kubeforge" in scope
+        }
+        if (shared_blocks := tuple(shared_variables.definitions("kubeforge"))) in scopes:
+            scopes = {shared_blocks: shared_variables} | {
+                blocks: scope for blocks, scope in scopes.items() if blocks != shared_blocks
+            }
+        if len(scopes) > 1:
+            first, *others = (
+                self._evaluate_or_report(scope, "kubeforge", source_locations.SETTINGS)
+                for scope in scopes.values()
+            )
+            if any(other != first for other in others):
+                self.problems += [
+                    f"{location}: machines have different values, because only some get this block; settings "
+                    "apply to the whole cluster, so set them for the group all"
+                    for scope in scopes.values()
+                    for block, location in scope.definitions("kubeforge").items()
+                    if not all(block in blocks for blocks in scopes)
+                ]
+        return next(iter(scopes.values()), None)
 
     def _host_variables(self, host: str) -> Variables:
         if host not in self._variables_by_host:
@@ -545,7 +571,10 @@ class Reader:
                 ("node_taints", KUBEFORGE_VARIABLES[2]),
             ):
                 if kubespray_name in merged_variables:
-                    merged_variables.setdefault(kubeforge_name, merged_variables.pop(kubespray_name))
+                    theirs = merged_variables.pop(kubespray_name)
+                    ours = merged_variables.setdefault(kubeforge_name, theirs)
+                    if isinstance(theirs, dict) and isinstance(ours, dict):
+                        merged_variables[kubeforge_name] = theirs | ours
             addresses = kubespray.pop_machine_addresses(merged_variables)
             if addresses:
                 merged_variables.setdefault("kubeforge_address", addresses)

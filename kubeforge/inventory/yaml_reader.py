@@ -15,7 +15,7 @@ import yaml
 
 from control_plane.api import yaml_merges
 from kubeforge import errors
-from kubeforge.inventory import text
+from kubeforge.inventory import scalar_text, text
 
 
 class _Loader(yaml_merges.SafeLoader):
@@ -23,6 +23,24 @@ class _Loader(yaml_merges.SafeLoader):
 
 
 _Loader.add_multi_constructor("!", lambda loader, _, node: getattr(node, "value", None))
+_FOREIGN_TEXT = dict.fromkeys(("hostname", "name", "node-name", "password", "user", "username", "value"), str)
+
+
+class ForeignLoader(_Loader):
+    """Reads the files of other installers, with the numbers of `scalar_text.with_text`."""
+
+    def construct_document(self, node: yaml.Node) -> Any:
+        return super().construct_document(scalar_text.retag(node, names=_FOREIGN_TEXT))
+
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        value = super().construct_object(node, deep)
+        is_typed = node.tag.endswith((":int", ":float", ":timestamp"))
+        return scalar_text.with_text(value, node.value) if is_typed else value
+
+
+def load_foreign(content: str) -> Any:
+    """Parse the YAML text in another installer's value. Raises: yaml.YAMLError."""
+    return yaml.load(content, Loader=ForeignLoader)
 
 
 class Document:
@@ -78,7 +96,7 @@ def read(path: Path) -> Document:
 
 
 def read_all_documents(path: Path) -> list[Any]:
-    """Return the documents of a YAML file.
+    """Return the documents of another program's YAML file; see `ForeignLoader`.
 
     Raises: errors.ConfigError when it is unreadable or not YAML.
     """
@@ -87,13 +105,13 @@ def read_all_documents(path: Path) -> list[Any]:
     except OSError as error:
         raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
     try:
-        return list(yaml.load_all(content, Loader=_Loader))
+        return list(yaml.load_all(content, Loader=ForeignLoader))
     except yaml.YAMLError as error:
         raise syntax_error(path, content, error) from error
 
 
-def load_with_node_check(content: str, check: Callable[[yaml.Node], None]) -> Any:
-    """Return a document's value after `check` has seen its nodes.
+def load_with_nodes(content: str, prepare: Callable[[yaml.Node], yaml.Node]) -> Any:
+    """Return the value of the nodes that `prepare` makes of a document's.
 
     Raises: yaml.YAMLError.
     """
@@ -102,8 +120,7 @@ def load_with_node_check(content: str, check: Callable[[yaml.Node], None]) -> An
         node = loader.get_single_node()
         if node is None:
             return None
-        check(node)
-        return loader.construct_document(node)
+        return loader.construct_document(prepare(node))
     finally:
         loader.dispose()
 

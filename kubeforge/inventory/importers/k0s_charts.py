@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import yaml
 
-from control_plane.api import yaml_merges
 from kubeforge import errors
+from kubeforge.inventory import scalar_text, yaml_reader
 from kubeforge.inventory.importers.result import Settings, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
@@ -42,7 +44,13 @@ def _chart_to_addon(chart: TrackedValue, repositories: dict[str, TrackedValue]) 
     set_nested_value(addon, "chart.name", name)
     set_nested_value(addon, "chart.version", chart["version"].read_text())
     try:
-        set_nested_value(addon, "chart.values", yaml_merges.safe_load(chart["values"].read_text()))
+        set_nested_value(
+            addon,
+            "chart.values",
+            yaml_reader.load_with_nodes(
+                chart["values"].read_text(), lambda root: scalar_text.retag(root, Any)
+            ),
+        )
     except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raise errors.ConfigError(

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from control_plane.api import yaml_merges
+from kubeforge.inventory import yaml_reader
 from kubeforge.inventory.importers import (
     flags,
     k3s_advice,
@@ -215,7 +215,7 @@ def _parse_yaml_variable(source: TrackedValue) -> TrackedValue:
     if isinstance(source.value, bool):
         return TrackedValue(None)
     try:
-        return TrackedValue(yaml_merges.safe_load("\n".join(source.read_strings())), source.name)
+        return TrackedValue(yaml_reader.load_foreign("\n".join(source.read_strings())), source.name)
     except yaml.YAMLError:
         source.reject("this is not valid YAML")
         return TrackedValue(None)

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kubeforge.inventory import scalar_text
 from kubeforge.inventory.importers.tracking import TrackedValue, is_empty
 from kubeforge.inventory.text import is_template
 
@@ -83,7 +84,7 @@ class Imported(msgspec.Struct, kw_only=True):
         settings = name | {"software": {"source": "upstream"}} | self.settings
         content = {"children": children, "vars": {**self.variables, "kubeforge": settings}}
         body = yaml.dump(
-            {"all": escape_templates(content)},
+            {"all": escape_templates(scalar_text.settle(content))},
             sort_keys=False,
             default_flow_style=None,
             width=110,

@@ -116,6 +116,12 @@ class _Assessment:
     ) -> None:
         self._cluster, self._disruption, self._notes = cluster, disruption, list(disruption.notes)
         self._future = nodes.after_change(cluster.all("Node"), inventory, disruption, cluster.all("Pod"))
+        self._notes += [
+            f"on {name}, the label {change}"
+            for node in cluster.all("Node")
+            if (name := meta.name_of(node)) in self._future
+            for change in node_labeling.respelled_labels(node, self._future[name])
+        ]
         self._failure = ""
         self._running: list[Object] = []
         self._pods: dict[workloads.Workload, list[Object]] = collections.defaultdict(list)

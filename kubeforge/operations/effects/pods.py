@@ -211,7 +211,7 @@ class Forecast:
             if set(nodes.obstacles(pod, self._future[name], volumes)) - set(
                 nodes.obstacles(pod, node, volumes)
             ):
-                return "keep", f"the labels or taints of {name} change"
+                return "keep", node_labeling.describe_change("labels or taints", node, self._future[name])
         return None
 
     def _no_controller(self, pod: Object, owner: Owner) -> str:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import msgspec
+import yaml
 
-from control_plane.api import node_affinity, tolerations
+from control_plane.api import node_affinity, tolerations, yaml_merges
 from control_plane.api.meta import Object, annotations_of, labels_of
 from kubeforge.inventory import hybrid, model, upstream
 from kubeforge.stages.builtin_objects import field_ownership, workloads
@@ -109,8 +110,37 @@ def why_displaced(pod: Object, old_node: Object, new_node: Object, *, is_admitte
                 return f"{name} gets the taint {describe_taint(taint)}"
     if is_admitted_again or workloads.is_daemon(pod):
         fits = [node_affinity.matches_required_affinity(pod["spec"], node) for node in (old_node, new_node)]
-        return f"the labels of {name} change" if fits == [True, False] else ""
+        return describe_change("labels", old_node, new_node) if fits == [True, False] else ""
     return ""
+
+
+def respelled_labels(old_node: Object, new_node: Object) -> list[str]:
+    """Describe the labels that get the inventory's text, where a release up to 0.7 set YAML's value of it."""
+    old, new = labels_of(old_node), labels_of(new_node)
+    changes = []
+    for key, value in new.items():
+        if old.get(key) != value:
+            old_key, old_value = key if key in old else _as_yaml_reads(key), _as_yaml_reads(value)
+            if old.get(old_key) == old_value and new.get(old_key) != old_value:
+                changes.append(
+                    f"{old_key}={old_value} becomes {key}={value}, as the inventory has it; "
+                    f'to keep it, write "{old_key}": "{old_value}" there'
+                )
+    return changes
+
+
+def describe_change(what: str, old_node: Object, new_node: Object) -> str:
+    """Return the cause of an effect on a pod, with a change of labels that the user did not make."""
+    respelled = respelled_labels(old_node, new_node)
+    return ": ".join([f"the {what} of {old_node['metadata']['name']} change", *respelled[:2]])
+
+
+def _as_yaml_reads(text: str) -> str:
+    try:
+        value = yaml_merges.safe_load(text)
+    except (yaml.YAMLError, ValueError):
+        return text
+    return "" if value is None else str(value)
 
 
 def describe_taint(taint: Mapping[str, str]) -> str:

@@ -349,6 +349,21 @@ def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None
     }
 
 
+def test_label_that_regains_its_text_stops_up_if_pods_select_the_old_value(site: Site) -> None:
+    site.patch(resources.NODES, SECOND, {"metadata": {"labels": {"gpu": "True"}}})
+    try:
+        site.deploy("trainer", nodeSelector={"gpu": "True"})
+        site.wait_for_ready(1)
+        effects = site.effects(site.inventory(machine(SECOND, labels={"gpu": "true"})), changes_nodes=True)
+        assert f"on {SECOND}, the label gpu=True becomes gpu=true" in effects.notes[0]
+        with pytest.raises(guard.WorkloadsAtRisk, match='write "gpu": "True"'):
+            guard.enforce(effects, print, allows_downtime=False, command="kubeforge up")
+        kept = site.effects(site.inventory(machine(SECOND, labels={"gpu": "True"})), changes_nodes=True)
+        assert not kept.workloads
+    finally:
+        site.patch(resources.NODES, SECOND, {"metadata": {"labels": {"gpu": None}}})
+
+
 def test_lower_limits_stop_pods_only_with_the_upstream_kubelet(site: Site) -> None:
     site.deploy("pinned", 3, cpu="1", nodeSelector={HOSTNAME: SECOND})
     site.wait_for_ready(3)

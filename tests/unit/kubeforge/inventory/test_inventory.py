@@ -254,7 +254,7 @@ def test_equivalent_yaml_spellings_give_same_settings(tmp_path: Path) -> None:
     settings = load.load(write(tmp_path, textwrap.dedent(texts))).settings
     assert (settings.api.port, settings.metrics_server) == (8443, False)
     assert settings.component_flags == {"kubelet": {"max-pods": "50", "v": "3"}}
-    assert "expected str, got float" in load_errors(write(tmp_path, "kubernetes_version: 1.30"))
+    assert "1.30 is not supported" in load_errors(write(tmp_path, "kubernetes_version: 1.30"))
 
 
 def test_all_inventory_errors_are_reported_with_line_numbers(tmp_path: Path) -> None:

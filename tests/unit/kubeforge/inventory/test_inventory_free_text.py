@@ -114,9 +114,9 @@ def test_yaml_numbers_and_booleans_keep_their_label_values() -> None:
     path = _write(host="kubeforge_node_labels: {a: 1, b: true, c: 1.5, d: null, example.org/E: F_g}")
     assert load.load(path).machines[0].labels == {
         "a": "1",
-        "b": "True",
+        "b": "true",
         "c": "1.5",
-        "d": "",
+        "d": "null",
         "example.org/E": "F_g",
     }
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import importlib
 import textwrap
 from collections.abc import Callable
 from pathlib import Path
@@ -376,14 +375,6 @@ def test_the_generated_corefile_imports_to_the_same_settings() -> None:
 def test_malformed_corefile_is_reported_with_line_number(text: str) -> None:
     result = corefile.import_corefile(text)
     assert not result.settings and "line 1 " in result.unsupported["Corefile"]
-
-
-@pytest.mark.parametrize(
-    "name", ["bring.bring", "brought.Brought", "k0s_charts.addons", "k0sctl.convert", "kubeadm.convert"]
-)
-def test_released_module_paths_still_import(name: str) -> None:
-    module, attribute = name.split(".")
-    assert callable(getattr(importlib.import_module(f"kubeforge.inventory.{module}"), attribute))
 
 
 def test_kubespray_import_reports_only_non_default_unsupported_values() -> None:
