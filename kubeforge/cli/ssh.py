@@ -11,7 +11,8 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common, machine_lookup
-from kubeforge.inventory import connection, ssh_options
+from kubeforge.inventory import connection
+from kubeforge.ssh import trust
 from kubeforge.stages.provision import stage as provisioning
 
 
@@ -39,8 +40,8 @@ def ssh(
     if target.is_admin_host:
         shell = os.environ.get("SHELL") or "/bin/sh"
         os.execv(shell, [shell, *(["-c", " ".join(command)] if command else [])])
-    options = ["-l", target.ssh_user, *ssh_options.known_hosts_args(state.known_hosts)]
-    options += ["-o", "StrictHostKeyChecking=accept-new", *(["-o", "RemoteCommand=none"] if command else [])]
+    options = ["-l", target.ssh_user, *trust.options(target, state.known_hosts)]
+    options += ["-o", "RemoteCommand=none"] if command else []
     program, *arguments = connection.ssh_command(target, *options)
     ssh_path = shutil.which(program)
     if ssh_path is None:

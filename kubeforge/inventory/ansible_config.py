@@ -42,10 +42,11 @@ _IGNORED = (
 )
 """The section, key, values that need no warning, and advice of each setting that has no effect."""
 _OWN_OPTIONS = re.compile(
-    r"-o\s*(StrictHostKeyChecking|UserKnownHostsFile|ConnectionAttempts|Control(Master|Path|Persist))\b",
+    r"-o\s*(StrictHostKeyChecking[=\s]+(no|off|false)|UserKnownHostsFile[=\s]+(/dev/null|none)$"
+    r"|ConnectionAttempts|Control(Master|Path|Persist))",
     re.IGNORECASE,
 )
-"""KubeForge decides these. kubespray's ansible.cfg, for example, tries a dead machine 100 times."""
+"""These have no effect. kubespray's ansible.cfg checks no host keys, and tries a dead machine 100 times."""
 
 
 class ConnectionDefaults(msgspec.Struct, frozen=True):

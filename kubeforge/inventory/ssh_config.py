@@ -65,6 +65,10 @@ def _account() -> tuple[str, Path]:
     return entry.pw_name, Path(entry.pw_dir, ".ssh/config")
 
 
+def user_file() -> Path:
+    return _account()[1]
+
+
 def may_set(machine: model.Machine, *keywords: str) -> bool:
     """Return whether ssh's configuration may have one of these keywords, which saves most queries."""
     try:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 
 NON_INTERACTIVE_ARGS = ("-o", "RemoteCommand=none", "-o", "RequestTTY=no", "-o", "ClearAllForwardings=yes")
 """Overrides what users configure for their interactive logins, and what would break our commands."""
+_PINNING = re.compile(r'-o UserKnownHostsFile=".*" -o StrictHostKeyChecking=accept-new')
 _DOLLAR = "KUBEFORGE_DOLLAR_SIGN"
 
 
@@ -29,6 +31,19 @@ def unescape_path(text: str) -> str:
 def known_hosts_args(path: str | os.PathLike[str]) -> list[str]:
     """Return ssh's arguments to use this file of host keys."""
     return ["-o", f'UserKnownHostsFile="{escape_path(path)}"']
+
+
+def pinning_args(path: str | os.PathLike[str]) -> list[str]:
+    """Return ssh's arguments to use this file of host keys, and to add those of new hosts to it."""
+    return [*known_hosts_args(path), "-o", "StrictHostKeyChecking=accept-new"]
+
+
+def without_pinning_args(arguments: str) -> str:
+    """Remove the `pinning_args` at the end, which would otherwise count as the user's own settings."""
+    words = shlex.split(arguments)
+    while _PINNING.fullmatch(" ".join(words[-4:])):
+        del words[-4:]
+    return shlex.join(words)
 
 
 def identity_file_args(path: str | os.PathLike[str]) -> list[str]:

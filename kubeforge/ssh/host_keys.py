@@ -1,7 +1,6 @@
-"""Decides which SSH host keys are trusted.
+"""Edits the cluster's known_hosts file, in which OpenSSH pins a machine's key on first contact.
 
-A key is saved on first contact in the cluster's known_hosts file, and a changed key is rejected. OpenSSH
-shares that file, and gets the same policy as `StrictHostKeyChecking=accept-new`.
+`trust` combines it with the user's own files.
 """
 
 from __future__ import annotations
@@ -9,8 +8,9 @@ from __future__ import annotations
 import base64
 import contextlib
 import hmac
+import re
 import threading
-from collections.abc import Mapping, Set
+from collections.abc import Mapping, Sequence, Set
 from pathlib import Path
 
 import paramiko
@@ -18,47 +18,89 @@ from paramiko import hostkeys
 
 from kubeforge.state import local as states
 
+CA_MARKER = "@cert-authority"
+_PLAIN_ENTRY = re.compile(rf"({CA_MARKER} )?[\w|\[:][\w|\[\]:.@%+/=-]* [\w@.-]+ [\w+/=]+(?!\S)", re.ASCII)
 _save_lock = threading.Lock()
 _SET_ASIDE = "#moved"
 """Starts a comment with a machine's name, a host that it has left, and any key that was pinned there."""
 
 
-class _TrustOnFirstUse(paramiko.MissingHostKeyPolicy):
-    """Trust on first use, kept in one file that several threads write."""
-
-    def __init__(self, file: Path) -> None:
-        self.known_hosts_file = file
-
-    def missing_host_key(self, client: paramiko.SSHClient, hostname: str, key: paramiko.PKey) -> None:
-        with _save_lock:
-            self.known_hosts_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with self.known_hosts_file.open("a") as file:
-                file.write(f"{hostname} {key.get_name()} {key.get_base64()}\n")
-            self.known_hosts_file.chmod(0o600)
-
-
 def configure_host_key_checking(
-    client: paramiko.SSHClient, file: Path, host: str = "", port: int = 22
+    client: paramiko.SSHClient, file: Path, host: str = "", port: int = 22, *, pinned_as: str = ""
 ) -> None:
-    """Make `client` verify host keys against `file`, and save new ones there.
+    """Make `client` accept only the keys in `file`. OpenSSH may have them `pinned_as` another name.
 
     With `host`, only its keys are loaded. paramiko takes quadratic time to load a whole file.
     """
+    name = host if port == 22 else f"[{host}]:{port}"
+    if host:
+        # The first key of each type counts, and `add` replaces.
+        for key in reversed(keys_of(file, pinned_as or name)):
+            with contextlib.suppress(paramiko.SSHException, hostkeys.InvalidHostKey):
+                if entry := hostkeys.HostKeyEntry.from_line(f"{name} {key}"):
+                    client.get_host_keys().add(name, entry.key.get_name(), entry.key)
+    elif file.exists():
+        client.load_host_keys(str(file))
+    client.set_missing_host_key_policy(paramiko.RejectPolicy())
+
+
+def _read_lines(file: Path) -> list[str]:
+    try:
+        return file.read_text(errors="replace").splitlines()
+    except OSError:
+        return []  # ssh ignores such a file too.
+
+
+def keys_of(file: Path, name: str) -> list[str]:
+    """Return the keys, as type and value, that are pinned for the host `name`."""
+    return [" ".join(line.split()[1:3]) for line in _read_lines(file) if _line_matches_hosts(line, {name})]
+
+
+def has_ca(file: Path, name: str) -> bool:
+    return any(line.startswith(f"{CA_MARKER} {name} ") for line in _read_lines(file))
+
+
+def pin(file: Path, name: str, keys: Sequence[str], cas: Sequence[str]) -> None:
+    """Make these the only keys and CAs of the host `name`."""
+    wanted = [*(f"{name} {key}" for key in keys), *(f"{CA_MARKER} {name} {key}" for key in cas)]
     with _save_lock:
-        if file.exists() and host:
-            _load_keys_of_host(client.get_host_keys(), file, host if port == 22 else f"[{host}]:{port}")
-        elif file.exists():
-            client.load_host_keys(str(file))
-    client.set_missing_host_key_policy(_TrustOnFirstUse(file))
+        lines = _read_lines(file)
+        stale = {line for line in lines if _is_about(line, {name}) and line not in wanted}
+        missing = [line for line in wanted if line not in lines]
+        if stale:
+            states.write_atomic(file, "".join(f"{line}\n" for line in lines + missing if line not in stale))
+        elif missing:
+            with file.open("a") as stream:  # Other logins append at the same time.
+                stream.write("".join(f"{line}\n" for line in missing))
 
 
-def _load_keys_of_host(keys: paramiko.HostKeys, file: Path, name: str) -> None:
-    # The first key of each type counts, and `add` replaces.
-    for line in reversed(file.read_text().splitlines()):
-        if _line_matches_hosts(line, {name}):
-            with contextlib.suppress(paramiko.SSHException):
-                if entry := hostkeys.HostKeyEntry.from_line(line.strip()):
-                    keys.add(name, entry.key.get_name(), entry.key)
+def plain_entries(content: bytes) -> list[str]:
+    """Return the entries that may be shared: those of a single host each, without comments."""
+    matches = map(_PLAIN_ENTRY.match, content.decode(errors="replace").splitlines())
+    return sorted({match[0] for match in matches if match})
+
+
+def apply_changes(file: Path, old: Sequence[str], new: Sequence[str]) -> None:
+    """Give each host whose `plain_entries` differ between `old` and `new` the new ones."""
+    if not (changed := {line.split()[-3] for line in set(old) ^ set(new)}):
+        return
+    # An entry with a hashed name also replaces those that have the name itself.
+    hashes = [name for name in changed if name.startswith("|")]
+    with _save_lock:
+        lines = [
+            line
+            for line in _read_lines(file)
+            if not _is_about(line, changed)
+            and not any(_line_matches_hosts(name, set(line.split()[:1])) for name in hashes)
+        ]
+        lines += [line for line in new if line.split()[-3] in changed]
+        states.write_atomic(file, "".join(f"{line}\n" for line in lines))
+
+
+def _is_about(line: str, hosts: Set[str]) -> bool:
+    """Like `_line_matches_hosts`, but also for a CA, and for hosts that are given as hashes."""
+    entry = line.removeprefix(f"{CA_MARKER} ")
+    return entry.partition(" ")[0] in hosts or _line_matches_hosts(entry, hosts)
 
 
 def remove_hosts(file: Path, hosts: Set[str]) -> None:

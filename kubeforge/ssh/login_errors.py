@@ -61,6 +61,17 @@ def explain(messages: str, settings: Mapping[str, str], known_hosts: Path, timeo
 
 
 def _explain_host_key(messages: str, known_hosts: Path) -> LoginFailed | None:
+    if "REVOKED HOST KEY DETECTED" in messages or re.search(r"Host key .* revoked by file", messages):
+        return LoginFailed(
+            "its SSH host key, or that of a jump host, is marked as revoked",
+            "give the machine a new host key; see @revoked in your known_hosts files, and RevokedHostKeys",
+        )
+    if match := re.search(r"No \S+ host key is known for (\S+) and you have requested strict", messages):
+        return LoginFailed(
+            f"the SSH host key of {match[1]} is not known, and StrictHostKeyChecking or a @cert-authority "
+            "entry forbids trusting a new one",
+            "add its verified key to ~/.ssh/known_hosts, or give it a valid host certificate",
+        )
     if "HOST IDENTIFICATION HAS CHANGED" in messages:
         match = re.search(r"fingerprint for the (\S+) key", messages)
         key_type = f" ({_KEY_TYPES.get(match[1], match[1].lower())})" if match else ""

@@ -21,7 +21,7 @@ import msgspec
 import paramiko
 
 from kubeforge.inventory import connection, model, ssh_config, ssh_options
-from kubeforge.ssh import jump_hosts, key_exchange, login_errors, processes, sessions
+from kubeforge.ssh import jump_hosts, key_exchange, login_errors, processes, sessions, trust
 
 IDLE_SECONDS = 60.0
 _MAX_IDLE_MASTERS = 512
@@ -38,6 +38,7 @@ class _Login(msgspec.Struct, frozen=True):
 
     command: tuple[str, ...]
     host: str
+    known_hosts: Path
     password: str
     passphrase: str
     agent: str
@@ -46,14 +47,17 @@ class _Login(msgspec.Struct, frozen=True):
 class Master:
     """An ssh process with its control socket."""
 
-    def __init__(self, login: _Login, defaults: Sequence[str], environment: dict[str, str]) -> None:
+    def __init__(
+        self, login: _Login, defaults: Sequence[str], environment: dict[str, str], checks: Sequence[str]
+    ) -> None:
+        """`checks` override the user's options, which override `defaults`."""
         self.login = login
         self.idle_since = 0.0
         self._pinned_size, self._pinned_digest = 0, b""
         self.socket = processes.private_directory() / str(next(_socket_numbers))
         self._log = self.socket.with_suffix(".log")
         program, *options = login.command
-        command = [program, "-N", "-o", "ControlMaster=yes", "-o", "ControlPersist=no", *options]
+        command = [program, "-N", "-o", "ControlMaster=yes", "-o", "ControlPersist=no", *checks, *options]
         command += [*defaults, "-S", str(self.socket), "--", login.host]  # Of several -S, the last counts.
         with self._log.open("ab") as log:
             self._process = processes.start(command, stderr=log, environment=environment)
@@ -221,9 +225,8 @@ def _reuse(login: _Login, known_hosts: Path) -> Master | None:
 
 def _describe_login(machine: model.Machine, known_hosts: Path) -> _Login:
     password = str(machine.variables.get("ansible_password") or "")
-    options = [*ssh_options.known_hosts_args(known_hosts), *ssh_options.NON_INTERACTIVE_ARGS]
-    settings = ["StrictHostKeyChecking=accept-new", "HashKnownHosts=no", "NumberOfPasswordPrompts=1"]
-    settings += ["NoHostAuthenticationForLocalhost=no", "ConnectionAttempts=1"]
+    options = list(ssh_options.NON_INTERACTIVE_ARGS)
+    settings = ["NumberOfPasswordPrompts=1", "ConnectionAttempts=1"]
     settings += ["LogLevel=INFO", "BatchMode=no"]  # Errors are explained from ssh's messages and prompts.
     if not password:
         # ssh would send an empty password, which counts as a failed attempt.
@@ -233,6 +236,7 @@ def _describe_login(machine: model.Machine, known_hosts: Path) -> _Login:
     return _Login(
         command=tuple(connection.ssh_command(machine, "-l", str(user), *options)),
         host=machine.ssh_host,
+        known_hosts=known_hosts,
         password=password,
         passphrase=str(machine.variables.get("ansible_ssh_private_key_passphrase") or ""),
         agent=os.environ.get("SSH_AUTH_SOCK", ""),
@@ -246,15 +250,18 @@ def _log_in(machine: model.Machine, login: _Login, known_hosts: Path, timeout: f
     environment = _askpass_environment(login) | jump_hosts.ssh_environment()
     defaults = ["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=12"]
     defaults += key_exchange.options(machine, login.command, login.host)
+    checks = trust.options(machine, known_hosts)
     # A machine that has accepted the connection gets longer, because it may be slow.
     for seconds in (timeout, 3 * timeout):
-        master = Master(login, [*defaults, "-o", f"ConnectTimeout={seconds:.0f}"], environment)
+        master = Master(login, [*defaults, "-o", f"ConnectTimeout={seconds:.0f}"], environment, checks)
         try:
             messages = master.wait_for_login(seconds + _AUTHENTICATION_SECONDS)
         except BaseException:
             master.close()
             raise
         if not messages:
+            with contextlib.suppress(OSError):  # Like ssh, go on if the state is read-only.
+                trust.pin_after_login(machine, known_hosts)
             master.remember_host_keys(known_hosts)
             return master
         master.close()

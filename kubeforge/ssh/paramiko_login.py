@@ -11,7 +11,7 @@ import paramiko
 
 from kubeforge.config import families
 from kubeforge.inventory import connection, model
-from kubeforge.ssh import host_keys
+from kubeforge.ssh import host_keys, trust
 from kubeforge.ssh import private_key_checks as private_keys
 
 
@@ -21,7 +21,9 @@ def log_in(client: paramiko.SSHClient, machine: model.Machine, known_hosts: Path
     Raises: OSError, EOFError, paramiko.SSHException.
     """
     host, port, user, keys, channel = _connection_parameters(machine)
-    host_keys.configure_host_key_checking(client, known_hosts, host, port)
+    # OpenSSH has logged in before, and has checked and pinned the key.
+    name = trust.user_trust(machine).name
+    host_keys.configure_host_key_checking(client, known_hosts, host, port, pinned_as=name)
     password = machine.variables.get("ansible_password")
     passphrase = machine.variables.get("ansible_ssh_private_key_passphrase")
     client.connect(

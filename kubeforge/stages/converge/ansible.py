@@ -23,9 +23,9 @@ from typing import TextIO
 
 import msgspec
 
-from kubeforge import child_processes, errors, resources, vault_values
+from kubeforge import child_processes, errors, fan_out, resources, vault_values
 from kubeforge.inventory import model, ssh_options
-from kubeforge.ssh import jump_hosts, masters, processes
+from kubeforge.ssh import jump_hosts, masters, processes, trust
 from kubeforge.stages.converge import events
 from kubeforge.state import local as states
 from kubeforge.state import run_logs
@@ -36,6 +36,10 @@ GRACE_SECONDS = 10.0
 _KILL_WAIT_SECONDS = 3.0
 """Seconds to wait after SIGKILL. Zombies stay in the group, and a container's init may never reap them."""
 _CONTROL_PATH = "%(directory)s/%%C"
+_SSH_ARGUMENTS = (
+    "-o ControlMaster=auto -o ControlPersist=60s -o ServerAliveInterval=5 -o ServerAliveCountMax=3 "
+    + shlex.join(ssh_options.NON_INTERACTIVE_ARGS)
+)
 _QUICK_START = str(Path(__file__).with_name("quick_start.py"))
 
 
@@ -68,14 +72,9 @@ def render_ansible_cfg(state: states.ClusterState, machines: int) -> str:
         "timeout": "15",
         "internal_poll_interval": "0.01",
     }
-    options = (
-        "-o ControlMaster=auto -o ControlPersist=60s -o ServerAliveInterval=5 -o ServerAliveCountMax=3 "
-        f"-o StrictHostKeyChecking=accept-new {shlex.join(ssh_options.known_hosts_args(state.known_hosts))} "
-        f"{shlex.join(ssh_options.NON_INTERACTIVE_ARGS)}"
-    )
     config["ssh_connection"] = {
         "pipelining": "True",
-        "ssh_args": options,
+        "ssh_args": f"{_SSH_ARGUMENTS} {shlex.join(ssh_options.pinning_args(state.known_hosts))}",
         "control_path_dir": str(ssh_control_directory(state)),
         "control_path": _CONTROL_PATH,
         "retries": "1",
@@ -124,6 +123,22 @@ def share_connections(
         yield {"kubeforge_sockets": paths, "ansible_control_path": lookup}
 
 
+def _write_host_key_options(hosts: Sequence[model.Machine], state: states.ClusterState) -> Path:
+    """Write an inventory without hosts, whose variables make ssh check each host's key as our logins do.
+
+    The generated inventory cannot hold them, because the user's known_hosts files change without an `up`.
+    """
+    directory = state.ansible_dir / "host-keys"
+    remote_hosts = [host for host in hosts if not host.is_admin_host]
+    checks = fan_out.run(lambda host: trust.options(host, state.known_hosts), remote_hosts, limit=16)
+    for host, options in zip(remote_hosts, checks, strict=True):
+        others = host.variables.get("ansible_ssh_args") or _SSH_ARGUMENTS
+        variables = msgspec.json.encode({"ansible_ssh_args": f"{shlex.join(options)} {others}"})
+        states.write_atomic(directory / "host_vars" / f"{host.name}.json", variables)
+    states.write_atomic(directory / "inventory.yml", "all: {}\n")
+    return directory / "inventory.yml"
+
+
 def run(
     playbook: str,
     state: states.ClusterState,
@@ -134,10 +149,11 @@ def run(
     log_name: str = "converge",
     secrets: Mapping[str, str] | None = None,
     inventory_file: Path | None = None,
+    hosts: Sequence[model.Machine] = (),
 ) -> PlaybookResult:
     """Run `playbook` (a path such as `playbooks/site.yml`) on `inventory_file`, or the generated inventory.
 
-    `secrets` are environment variables that it reads passwords from.
+    `secrets` are environment variables that it reads passwords from. `hosts` are the inventory's machines.
 
     Raises: errors.ConvergeError when ansible-playbook cannot be started or ends without telling why.
     """
@@ -149,6 +165,7 @@ def run(
         str(playbook_program),
         "-i",
         str(inventory_file or state.ansible_dir / "inventory.yml"),
+        *(("-i", str(_write_host_key_options(hosts, state))) if hosts else ()),
         *arguments,
         str(resources.path(playbook)),
     ]

@@ -120,6 +120,8 @@ def failure_from_event(event: Event) -> Failure:
         excerpt = excerpt or _to_text(event.output.get("msg")).partition("\n")[2]
         if cause == "non-zero return code" or cause.startswith("MODULE FAILURE"):
             cause = _last_line(excerpt) or cause
+        if event.status == "unreachable" and "Host key verification failed" in excerpt:
+            cause = "ssh does not trust its host key"
     text = f"{event.status} {cause} {excerpt}"
     hint = next(
         (hint for marker, hint in _HINTS if marker in text),

@@ -100,6 +100,7 @@ def play(
         log_name=log_name,
         secrets=connection.password_environment(inventory),
         inventory_file=inventory_file,
+        hosts=inventory.machines,
     )
     if result.failures:
         raise error_from_playbook_result(result)

@@ -349,11 +349,8 @@ def host_variables(
     state: states.ClusterState,
     bundle_of: Mapping[str, bundles.Bundle],
 ) -> dict[str, Any]:
-    # These go last, because ssh uses an option's first value. They also give manual Ansible runs the host
-    # keys.
-    hosts = (
-        f"{shlex.join(ssh_options.known_hosts_args(state.known_hosts))} -o StrictHostKeyChecking=accept-new"
-    )
+    # These give manual Ansible runs the pinned host keys. `ansible.run` puts its own options first.
+    hosts = shlex.join(ssh_options.pinning_args(state.known_hosts))
     custom_arguments = machine.variables.get("ansible_ssh_common_args", "")
     result: dict[str, Any] = {
         "ansible_host": machine.ssh_host,

@@ -221,6 +221,8 @@ def _connection_variables(generated_variables: Mapping[str, Any]) -> dict[str, A
     """Return Ansible's connection variables from a host of the generated inventory."""
     variables = {name: value for name, value in generated_variables.items() if name.startswith("ansible_")}
     variables.pop("ansible_connection", None)  # Only the current inventory may name this computer.
+    if arguments := variables.get("ansible_ssh_common_args"):
+        variables["ansible_ssh_common_args"] = ssh_options.without_pinning_args(arguments)
     if key := variables.get("ansible_ssh_private_key_file"):
         variables["ansible_ssh_private_key_file"] = ssh_options.unescape_path(key)
     return variables

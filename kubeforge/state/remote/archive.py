@@ -1,8 +1,8 @@
 """Packs the irreplaceable parts of the state directory into the archive that the cluster stores.
 
 Root on a machine could tamper with an archive, so only expected files are extracted and none is executed.
-Admin kubeconfigs are excluded, because each administrator issues their own. Cloud resource state is included
-only in encrypted archives, which cannot be altered without the passphrase.
+Admin kubeconfigs are excluded, because each administrator issues their own. Cloud resource state and private
+SSH keys are included only in encrypted archives, which cannot be read or altered without the passphrase.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ _SHARED_PATTERNS = (
     "verify-kubelets",
     "pki/**",
     "files/**",
-    "machines/id_ed25519",
-    "machines/host_keys/*",
+    "machines/host_keys/*.public",
     "machines/outputs.json",
 )
 _ENCRYPTED_ONLY_PATTERNS = (
+    "machines/id_ed25519",
+    "machines/host_keys/*",
     "machines/passphrase",
     "machines/backend/.pulumi/meta.yaml",
     "machines/backend/.pulumi/stacks/**",

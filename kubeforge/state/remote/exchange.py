@@ -16,7 +16,7 @@ from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import encryption, identity
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive, machines, revisions
+from kubeforge.state.remote import archive, machines, pins, revisions
 
 
 class Connection(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ def pull_state_if_newer(
     """
     newest_copy = find_newest_revision(connections, identity.read(state), name)
     local_digest, essential_digest = _state_digests(state) if has_local_ca(state) else ("", "")
-    last_sync = revisions.read_last_sync(state, newest_copy.revision)
+    last_sync = _last_sync(state, newest_copy.revision)
     comparison = revisions.compare_revisions(local_digest, last_sync, newest_copy.revision, essential_digest)
     if comparison == "apart" and not force:
         raise _diverged_error(state, newest_copy)
@@ -143,6 +143,7 @@ def pull_state_if_newer(
     if force and local_digest:
         save_replaced_state(state, archive.pack_archive(archive.read_files(state, sealed=True), ""))
     revisions.write(state, revisions.LastSync(newest_copy.revision, ""))
+    pins.merge(state, content)
     archive.replace_shared_files(state, content, sealed=newest_copy.revision.sealed)
     revisions.write(state, revisions.LastSync(newest_copy.revision, *_state_digests(state)))
     return True
@@ -172,14 +173,19 @@ def publish_state(
     if not targets:
         return None
     passphrase = encryption.read_passphrase()
-    last_sync = revisions.read_last_sync(state, newest_copy.revision)
+    last_sync = _last_sync(state, newest_copy.revision)
     local_digest, essential_digest = _state_digests(state)
     comparison = revisions.compare_revisions(local_digest, last_sync, newest_copy.revision, essential_digest)
     if comparison in ("apart", "fetch") and not force:
         raise _diverged_error(state, newest_copy)
-    content = archive.read_files(state, sealed=bool(passphrase))
     revision = newest_copy.revision
-    if force or comparison != "same" or revision is None or (passphrase and not revision.sealed):
+    if (passphrase or not (revision and revision.sealed)) and pins.update_shared_copy(state):
+        comparison, (local_digest, essential_digest) = "newer", _state_digests(state)
+    content = archive.read_files(state, sealed=bool(passphrase))
+    # Release 0.7 put the machines' private SSH keys into archives that are not encrypted.
+    has_other_files = revision and not revision.sealed and revision.digest != archive.content_digest(content)
+    needs_encryption = passphrase and not (revision and revision.sealed)
+    if force or comparison != "same" or revision is None or needs_encryption or has_other_files:
         last_number = max(
             (
                 candidate.number
@@ -219,6 +225,15 @@ def publish_state(
         )
     revisions.write(state, new_sync)
     return revision
+
+
+def _last_sync(state: states.ClusterState, newest: archive.Revision | None) -> revisions.LastSync | None:
+    """Return the last sync. Without a record, it is the `newest` revision if that has the local files."""
+    last_sync = revisions.read_last_sync(state, newest)
+    if last_sync or not (newest and has_local_ca(state)):
+        return last_sync
+    is_same = newest.digest == archive.content_digest(archive.read_files(state, sealed=newest.sealed))
+    return revisions.LastSync(newest, *_state_digests(state)) if is_same else None
 
 
 def _state_digests(state: states.ClusterState) -> tuple[str, str]:

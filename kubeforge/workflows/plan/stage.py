@@ -400,6 +400,7 @@ def _plan_role_changes(
         arguments=("--check", "--diff", *selected_work.playbook_arguments()),
         log_name="plan",
         secrets=connection.password_environment(inventory),
+        hosts=inventory.machines,
     )
     # Keep Ansible's log, because the copy is deleted.
     if state.exists():

@@ -123,8 +123,12 @@ class LibvirtProvider:
         if all(domain.is_first_boot_incomplete for domain in vm_changes.present.values()):
             hypervisor.remove_network()  # a failed run may have had other settings
         hypervisor.ensure_network(self._network)
-        known_hosts = keys.render_known_hosts({vm.address: self._host_key(vm).public for vm in vms})
-        states.write_atomic(self._machines_dir / "known_hosts", known_hosts)
+        key_directory = self._machines_dir / "host_keys"
+        public_keys = {
+            vm.address: keys.public_host_key(key_directory / vm.name, is_new=vm in vm_changes.create)
+            for vm in vms
+        }
+        states.write_atomic(self._machines_dir / "known_hosts", keys.render_known_hosts(public_keys))
         for vm in vm_changes.resize:
             hypervisor.resize(vm_changes.present[vm.name], vm)
             progress(vm.name, f"has the size {vm.size_spec} from its next start")

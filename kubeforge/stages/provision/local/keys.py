@@ -48,6 +48,17 @@ def load_or_generate(path: Path) -> KeyPair:
     return KeyPair(private=private_key, public=text.decode())
 
 
+def public_host_key(path: Path, *, is_new: bool) -> str:
+    """Return the public key of a machine's sshd. One that `is_new` gets the pair at `path`.
+
+    Another admin host may have created the machine, and shares the private key only if it can encrypt it.
+    """
+    public_file = path.with_name(f"{path.name}.public")
+    if is_new or not public_file.exists():
+        write_private_file(public_file, f"{load_or_generate(path).public}\n".encode())
+    return public_file.read_text().strip()
+
+
 def write_private_file(path: Path, content: bytes) -> None:
     """Atomically write a file that only its owner can read."""
     partial_path = path.with_name(path.name + ".partial")

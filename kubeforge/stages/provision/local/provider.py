@@ -60,10 +60,12 @@ class LocalProvider:
         addresses = network.assign_addresses(specs, self.network, assigned_addresses)
         self._prepare_host(progress)
         admin_key = keys.load_or_generate(self.machines_dir / "id_ed25519")
-        host_keys = {
-            name: keys.load_or_generate(self.machines_dir / "host_keys" / name) for name in addresses
+        key_directory = self.machines_dir / "host_keys"
+        begun_names = {name for name, container in existing_containers.items() if container.begun}
+        public_keys = {
+            address: keys.public_host_key(key_directory / name, is_new=name not in begun_names)
+            for name, address in addresses.items()
         }
-        public_keys = {addresses[name]: pair.public for name, pair in host_keys.items()}
         (self.machines_dir / "known_hosts").write_text(keys.render_known_hosts(public_keys))
         initial_files: dict[str, dict[str, tuple[int, bytes]]] = {}
         stopped_names: list[str] = []
@@ -86,7 +88,8 @@ class LocalProvider:
             # An existing container is never recreated. If its creation was interrupted, it only lacks files.
             files = dict(host_protection.FILES)
             if not (container and container.begun):
-                files |= machine_files(spec.name, port.address, admin_key, host_keys[spec.name])
+                host_key = keys.load_or_generate(key_directory / spec.name)
+                files |= machine_files(spec.name, port.address, admin_key, host_key)
                 files |= resolver_files(
                     apt_sources.RELEASES[self.settings.release].distribution, read_host_resolv_conf()
                 )

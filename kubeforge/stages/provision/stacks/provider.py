@@ -392,8 +392,7 @@ class StackProvider:
             ssh_arguments = inventory_bastion.ssh_arguments(machine, self.settings, outputs, self.state, key)
             host = machine.address if ssh_arguments else machine.public_address or machine.address
             arguments = [*ssh_options.identity_file_args(key), "-o", "IdentitiesOnly=yes"]
-            arguments += ssh_options.known_hosts_args(self.state.known_hosts)
-            arguments += ["-o", "StrictHostKeyChecking=accept-new"]
+            arguments += [*ssh_options.pinning_args(self.state.known_hosts), "-o", "HashKnownHosts=no"]
             arguments += shlex.split(ssh_arguments)
             try:
                 self._wait_for_login([*arguments, f"{outputs.ssh_user}@{host}"], machine.name)
