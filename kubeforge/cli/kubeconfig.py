@@ -19,6 +19,7 @@ from kubeforge.operations import users
 from kubeforge.stages.pki import kubeconfig_merge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.state import local as states
+from kubeforge.state.remote import stage as remote_state
 
 
 def kubeconfig(
@@ -146,6 +147,12 @@ def _revoke_user_kubeconfigs(
         return await users.revoke_credentials(api, user, now), await users.list_credentials(api, now)
 
     count, remaining = api_session.run(state, revoke_credentials)
+    # A revocation must not wait for the cluster's lock. A restore may have read the records already, though.
+    if count and (holder := remote_state.running_command(inventory, state)) and holder.what == "restore":
+        raise errors.StateError(
+            f"{user}'s kubeconfigs are revoked, but the restore that {holder.who} is running may undo that",
+            hint="run this command again when the restore has finished",
+        )
     if expiries := [item.expires for item in remaining if item.user == user and item.is_certificate]:
         raise errors.UsageError(
             f"{user} has a client certificate, which cannot be revoked and is valid until "

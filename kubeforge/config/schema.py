@@ -129,8 +129,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Invalidates and then deletes unused [legacy service account
     tokens](hardening.md#legacy-service-account-tokens)."""
     encryption_at_rest: Literal["", "none", "aescbc", "secretbox"] = ""
-    """How Secrets are encrypted in the datastore. Follows `hardening` by default. To encrypt existing
-    Secrets, run `kubectl get secrets -A -o json | kubectl replace -f -` after `up`."""
+    """How Secrets are encrypted in the datastore. Follows `hardening` by default. `up` also encrypts
+    the existing ones."""
     cgroup_driver: Literal["", "systemd", "cgroupfs"] = ""
     """`systemd` or `cgroupfs`. Detected if empty."""
     pki: pki.PkiSettings = pki.PkiSettings()

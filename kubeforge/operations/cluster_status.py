@@ -29,6 +29,7 @@ from kubeforge.operations.volumes import listing as volume_listing
 from kubeforge.stages.addons import dns_policies, report
 from kubeforge.stages.base_tree import stage as base_tree
 from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
 from kubeforge.stages.verify import features, functions, last_failure, pod_paths, public_ports
@@ -198,6 +199,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
                 if report.error
             ),
             *(() if unfinished else _old_encryption_keys(state)),
+            *_unencrypted_secrets(inventory, state),
             *(str(finding) for finding in findings if finding.is_warning),
             *outside.warnings,
             *api.stranded.warnings,
@@ -338,6 +340,11 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
         expectations=await features.read_expectations(api, inventory),
         volumes=await volume_listing.read_objects(api, inventory.settings),
     )
+
+
+def _unencrypted_secrets(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
+    if pki.has_unencrypted_secrets(inventory, state):
+        yield "Existing Secrets may still be stored unencrypted. Encrypt them with: kubeforge up"
 
 
 def _old_encryption_keys(state: states.ClusterState) -> Iterator[str]:

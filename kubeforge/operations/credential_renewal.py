@@ -50,12 +50,14 @@ _TOKEN_HEADERS_COMMAND = (
 )
 
 
-async def rewrite_secrets(api: rest.Client) -> int:
+async def rewrite_secrets(api: rest.Client, rejected: list[str] | None = None) -> int:
     """Rewrite every Secret unchanged, which encrypts it with the current key.
+
+    If `rejected` is given, it gets the errors of single Secrets, and the others are still rewritten.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
-    return await _rewrite_resource(api, resources.SECRETS)
+    return await _rewrite_resource(api, resources.SECRETS, rejected)
 
 
 async def rewrite_objects(api: rest.Client, names: Collection[str]) -> int:
@@ -88,7 +90,9 @@ async def _stored_resources(api: rest.Client) -> list[resources.GroupVersionReso
     return list(found.values())
 
 
-async def _rewrite_resource(api: rest.Client, resource: resources.GroupVersionResource) -> int:
+async def _rewrite_resource(
+    api: rest.Client, resource: resources.GroupVersionResource, rejected: list[str] | None = None
+) -> int:
     # Names only: Helm's release Secrets can add up to hundreds of megabytes.
     objects: list[Object] = []
     token = ""
@@ -101,8 +105,11 @@ async def _rewrite_resource(api: rest.Client, resource: resources.GroupVersionRe
         try:
             await _update_with_retry(api, resource, obj, lambda current_obj: current_obj)
         except api_errors.StatusError as error:
-            if not api_errors.is_conflict(error):  # Whoever else has written it used the current key too.
+            if api_errors.is_conflict(error):  # Whoever else has written it used the current key too.
+                continue
+            if rejected is None:
                 raise
+            rejected.append(f"{meta.key_of(obj)}: {error.message}")
     return len(objects)
 
 

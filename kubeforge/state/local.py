@@ -147,6 +147,11 @@ class ClusterState:
         return self.pki_dir / "encryption.yaml"
 
     @property
+    def encrypted_secrets_marker(self) -> Path:
+        """Exists while no Secret is left from a time without encryption."""
+        return self.journal_dir / "secrets-are-encrypted"
+
+    @property
     def verify_kubelets_marker(self) -> Path:
         """Exists once API servers verify kubelets; see `kubeforge.stages.preflight.kubelet_certificates`."""
         return self.root / "verify-kubelets"

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from kubeforge import errors, fan_out, waiting
+from kubeforge import api_session, errors, fan_out, waiting
 from kubeforge.inventory import members, model
 from kubeforge.inventory.features import network as network_features
+from kubeforge.operations import credential_renewal
 from kubeforge.operations.backup import scheduled
 from kubeforge.operations.backup import stage as backup
 from kubeforge.operations.destruction import losses
@@ -376,6 +377,26 @@ def start_encrypting(context: Context, outcome: Outcome) -> Outcome:
     pki.run(outcome.inventory, context.state, context.now)
     _publish_state(context, outcome)
     return _roll_out_again(context, outcome)
+
+
+def encrypt_secrets(context: Context, outcome: Outcome) -> Outcome:
+    """Rewrite the Secrets from before the encryption. Every `up` repeats this until all are done."""
+    state, rejected = context.state, list[str]()
+    if pki.starts_encrypting(outcome.inventory, state):
+        return outcome  # The API servers would store them unencrypted again.
+    context.reporter.step("", "rewriting the Secrets")
+    api_session.run(state, lambda api: credential_renewal.rewrite_secrets(api, rejected))
+    if rejected:
+        # Usually a webhook or a policy, which must not keep the rest of the inventory from being applied.
+        context.reporter.note(
+            f"warning: {len(rejected)} Secrets stay unencrypted, because the API rejects their update; allow "
+            f"it, and run kubeforge up again. The first is {rejected[0]}"
+        )
+    else:
+        states.write_atomic(state.encrypted_secrets_marker, "")
+        for warning in journal.share(state):
+            context.reporter.note(f"warning: {warning}")
+    return outcome
 
 
 def checks_features(inventory: model.Inventory, state: states.ClusterState) -> bool:

@@ -184,6 +184,7 @@ STAGES = (
         installation.reconcile_addons,
         lambda outcome: f"{_pluralize(len(outcome.extensions.changes), 'object')} changed",
     ),
+    Stage("encrypt_secrets", installation.encrypt_secrets, lambda outcome: ""),
     Stage(
         "backup",
         installation.back_up,

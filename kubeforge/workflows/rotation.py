@@ -22,6 +22,7 @@ from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.converge import backups
 from kubeforge.stages.pki import adopted_encryption, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
+from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import encryption_keys, journal
 from kubeforge.state import local as states
@@ -278,6 +279,8 @@ def _renew_dependents_of_rotation(
     else:
         count = api_session.run(state, credential_renewal.rewrite_secrets)
         objects = f"{count} Secrets"
+        if pki.has_unencrypted_secrets(inventory, state):
+            states.write_atomic(state.encrypted_secrets_marker, "")
     return f"{objects} were re-encrypted with a new key. The old one is kept for restoring older backups."
 
 

@@ -8,12 +8,18 @@ from pathlib import Path
 
 import msgspec
 
+from control_plane.api import node_credentials
 from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
 from kubeforge.config import families, network_plugins
 from kubeforge.inventory import model, node_cidrs
-from kubeforge.operations.backup import restored_network, restored_objects, restored_services
+from kubeforge.operations.backup import (
+    restored_credentials,
+    restored_network,
+    restored_objects,
+    restored_services,
+)
 from kubeforge.operations.backup.carry import plan as carry
 from kubeforge.operations.service_ips import targets
 from kubeforge.state import encryption, encryption_keys, revocations
@@ -147,7 +153,7 @@ def plan_adaptation(
 
     Raises: InvalidBackup, errors.StateError.
     """
-    return _adapt(contents, inventory, state, given, without_unreadable, live)[0]
+    return _adapt(contents, inventory, state, given, without_unreadable, live, {})[0]
 
 
 def plan_restore(
@@ -160,12 +166,16 @@ def plan_restore(
     without_unreadable: bool = False,
     live: Mapping[str, Object] | None = None,
 ) -> carry.Plan:
-    """Like `plan_adaptation`, but also keep what is running according to the datastore's `present` data.
+    """Like `plan_adaptation`, but also keep what is running or revoked in the datastore's `present` data.
 
     Raises: InvalidBackup, errors.StateError.
     """
-    live = live or carry.read_nodes(present or (), _managed_keys(inventory, state)[1])
-    adaptation, target = _adapt(contents, inventory, state, given, without_unreadable, live)
+    ciphers = _managed_keys(inventory, state)[1]
+    live = live or carry.read_nodes(present or (), ciphers)
+    access = restored_credentials.read_present(present, ciphers)
+    revoked = access.revocations()
+    adaptation, target = _adapt(contents, inventory, state, given, without_unreadable, live, revoked)
+    adaptation = restored_credentials.withhold_revoked(contents.found, adaptation, target, access)
     return carry.decide(contents.found, adaptation, target, present)
 
 
@@ -176,6 +186,7 @@ def _adapt(
     given: keys.Keys | None,
     without_unreadable: bool,
     live: Mapping[str, Object] | None,
+    revoked: Mapping[str, node_credentials.Revocation],
 ) -> tuple[restored_objects.Adaptation, restored_objects.Cluster]:
     settings = inventory.settings
     store = entries.datastore_kind(contents.backup.data)
@@ -200,7 +211,7 @@ def _adapt(
         custom_encryption=has_custom_encryption,
         has_volume_backups=settings.backup.volumes,
         live=live or {},
-        revocations=revocations.read(state),
+        revocations=node_credentials.merge_revocations(revocations.read(state), revoked),
         gateways=inventory.confined_gateways,
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
         service_ranges=_service_ranges(inventory),

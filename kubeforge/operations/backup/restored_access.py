@@ -14,7 +14,9 @@ from control_plane.api.node_credentials import Revocation
 CONFIG_MAPS = f"/registry/configmaps/{node_credentials.NAMESPACE}/"
 REVOCATIONS_KEY = CONFIG_MAPS + node_credentials.REVOCATIONS_CONFIG_MAP
 MACHINES_KEY = CONFIG_MAPS + node_credentials.MACHINES_CONFIG_MAP
-TOKENS_PREFIX = f"/registry/secrets/{node_credentials.NAMESPACE}/bootstrap-token-"
+SECRETS = "/registry/secrets/"
+TOKENS_PREFIX = f"{SECRETS}{node_credentials.NAMESPACE}/bootstrap-token-"
+UNWRITTEN_REVOCATIONS = "the credentials of removed nodes may work again until the restore has finished"
 
 
 def new_record(revocations: Mapping[str, Revocation]) -> Object:

@@ -141,6 +141,7 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
             continue
         plaintext = target.keys.decrypt(key, value)
         has_old_key = plaintext is None
+        is_plain_secret = plaintext == value and key.startswith(restored_access.SECRETS)
         if plaintext is None:
             plaintext = old.decrypt(key, value)
         if plaintext is None:
@@ -149,6 +150,8 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
             changes[key] = None
         elif new_value != plaintext or has_old_key:
             changes[key] = target.encrypt(entry, key, new_value)
+        elif is_plain_secret and (encrypted := target.encrypt(entry, key, value)) != value:
+            changes[key] = encrypted  # The backup is from before the cluster encrypted its Secrets.
         if plaintext and key.startswith((*restored_services.PREFIXES, *restored_network.PREFIXES)):
             networking[key] = (entry, plaintext)
     problems = list(_compatibility_problems(stored, target, candidates))
@@ -172,7 +175,7 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
             node = entries.encode(nodes.to_stored_form(target.live[name]), b"\n")
             changes[_NODES + name] = target.encrypt(node_entry, _NODES + name, node)
     if target.revocations and any(key.startswith(restored_access.CONFIG_MAPS) for key in encrypted_keys):
-        adapter.notes.append("the credentials of removed nodes may work again until you run: kubeforge up")
+        adapter.notes.append(restored_access.UNWRITTEN_REVOCATIONS)
     elif target.revocations and not adapter.has_revocations:
         key, record = restored_access.REVOCATIONS_KEY, restored_access.new_record(target.revocations)
         changes[key] = target.encrypt(config_map_entry, key, entries.encode(record, b"\n"))

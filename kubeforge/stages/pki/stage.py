@@ -107,6 +107,21 @@ def starts_encrypting(inventory: model.Inventory, state: states.ClusterState) ->
     return is_requested and not is_encrypting and not state.is_new_cluster
 
 
+def has_unencrypted_secrets(inventory: model.Inventory, state: states.ClusterState) -> bool:
+    """Return whether the settings ask for encryption, and Secrets from before it may be left."""
+    return (
+        _uses_our_encryption(inventory, state)
+        and not state.is_new_cluster
+        and not state.encrypted_secrets_marker.exists()
+    )
+
+
+def _uses_our_encryption(inventory: model.Inventory, state: states.ClusterState) -> bool:
+    flags = inventory.settings.component_flags.get("kube-apiserver", {})
+    is_requested = hardening.encryption_provider(inventory.settings, state) != "none"
+    return is_requested and not flags.get("encryption-provider-config")
+
+
 def issue_admin_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> None:
@@ -304,6 +319,11 @@ class _PkiReconciler:
         """
         path = self.state.pki_dir / encryption.KEY_PATH
         requested_provider = hardening.encryption_provider(self.inventory.settings, self.state)
+        if not _uses_our_encryption(self.inventory, self.state):
+            if not self.dry_run:
+                self.state.encrypted_secrets_marker.unlink(missing_ok=True)
+        elif is_new and not self.state.adoption_file.exists():
+            self._write_unless_dry_run(self.state.encrypted_secrets_marker, "")
         file_existed = path.exists()
         if file_existed:
             keys = rotation.EncryptionKeyRotation(self.state).load_keys()

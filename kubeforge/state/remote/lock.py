@@ -14,6 +14,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import connection, model
+from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
 
 LEASE_SECONDS = 60
@@ -54,6 +55,14 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
             f"{self.who} has been running `kubeforge {self.what}` on this cluster since {self.since}",
             hint=f"wait for it to finish; if that run has died, its lock expires within {LEASE_SECONDS} s",
         )
+
+
+def read_holder(client: paramiko.SSHClient, machine: model.Machine) -> Holder | None:
+    """Return who holds a machine's lock, without waiting for it. Raises: ssh.Unreachable."""
+    try:
+        return msgspec.json.decode(ssh.run_as_root(client, machine, f"cat {FILE} || true"), type=Holder)
+    except msgspec.DecodeError:
+        return None
 
 
 class LockLost(Exception):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 from collections.abc import Sequence
 
@@ -11,7 +12,7 @@ from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
-from kubeforge.state.remote import exchange
+from kubeforge.state.remote import exchange, lock
 
 
 def control_plane_machines(
@@ -45,6 +46,16 @@ def refresh_local_state(
         except states.StateLockedError:
             pass  # the run that holds the lock keeps the state current
     return tuple(problems)
+
+
+def running_command(inventory: model.Inventory, state: states.ClusterState) -> lock.Holder | None:
+    """Return who holds the cluster's lock, as far as a reachable machine knows."""
+    with exchange.connect_to_machines(control_plane_machines(inventory, state), state) as (connections, _):
+        for connection in connections:
+            with contextlib.suppress(ssh.Unreachable):
+                if holder := lock.read_holder(connection.client, connection.machine):
+                    return holder
+    return None
 
 
 def update_local_state(

@@ -287,6 +287,7 @@ def _steps(
         "cni_addons": has_addons and addons_first,
         "remove_kube_proxy": feature_removal.due(inventory, "after_addons", scope),
         "encryption": observed.starts_encrypting and scope.limit is None,
+        "encrypt_secrets": observed.has_unencrypted_secrets and scope.limit is None,
         "remove_replaced": membership.last or set(request.leaving) - {item.name for item in membership.first},
         "user_addons": has_addons and not addons_first,
     }

@@ -89,6 +89,7 @@ class Observed(msgspec.Struct, kw_only=True):
     may_have_addons: bool = False
     has_pushed_images: bool = False
     starts_encrypting: bool = False
+    has_unencrypted_secrets: bool = False
     warnings: list[str] = []
     migration_refusals: list[consent.Refusal] = []
     machine_refusals: list[consent.Refusal] = []
@@ -229,6 +230,7 @@ def _observe_machines(
     )
     observed.inventory = inventory = msgspec.structs.replace(inventory, machines=machines)
     observed.starts_encrypting = pki.starts_encrypting(inventory, state)
+    observed.has_unencrypted_secrets = pki.has_unencrypted_secrets(inventory, state)
     if not observed.loss:
         observed.warnings += lost_volumes.lost_volume_warnings(inventory, state, observed.new_names)
     # Name the rules that keep clients out of the machines that are installed or upgraded.

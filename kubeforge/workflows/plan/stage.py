@@ -134,6 +134,8 @@ def run(
     plan = msgspec.structs.replace(plan, departures=(*plan.departures, *provided.recreated))
     cluster += _plan_builtin_objects(inventory, state, disruption, is_new_cluster=is_new_cluster)
     cluster += _plan_addons(inventory, configured_addons, state, disruption, is_new_cluster=is_new_cluster)
+    if "encrypt_secrets" in plan.steps:
+        cluster.append(model.Item(kind="other", text="rewrite all Secrets, to encrypt the existing ones"))
     if packages:
         disruptions.add_os_updates(disruption, inventory)
         cluster.append(

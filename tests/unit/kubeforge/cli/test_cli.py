@@ -259,7 +259,7 @@ def test_pipeline_stages_are_in_dependency_order() -> None:
     middle = ["move_machines", "bundle", "preload_images", "etcd", "upgrade", "converge", "finish_moves"]
     middle += ["images", "builtin_objects", "close_ports"]
     middle += ["remove_features", "os_updates", "cni_addons", "remove_kube_proxy"]
-    last = ["encryption", "verify", "remove_replaced", "user_addons", "backup"]
+    last = ["encryption", "verify", "remove_replaced", "user_addons", "encrypt_secrets", "backup"]
     assert names == [*first, *middle, *last]
     assert [stage.name for stage in pipeline.stages_up_to("pki")] == first
 
@@ -268,7 +268,7 @@ def test_legacy_stage_names_resolve_to_same_pipeline_stages() -> None:
     released = ["read", "provision", "preflight", "webhooks", "leave", "pki", "bundle", "etcd", "upgrade"]
     released += ["converge", "images", "addons", "packages", "network", "verify", "retire", "extensions"]
     newer = ("preload_images", "remove_features", "remove_kube_proxy", "encryption")
-    newer += ("move_machines", "finish_moves", "close_ports", "backup")
+    newer += ("move_machines", "finish_moves", "close_ports", "encrypt_secrets", "backup")
     stages = [stage for stage in pipeline.STAGES if stage.name not in newer]
     assert [pipeline.stages_up_to(name)[-1] for name in released] == stages
     assert pipeline.stages_up_to("addons")[-1].run is installation.apply_builtin_objects
