@@ -1,8 +1,9 @@
 """Classifies the annotations that other ingress controllers read from an Ingress.
 
 This applies to all that ``nginx.options`` has not read. Ignoring one that restricts access would publish an
-application, so such an Ingress fails closed. ``RULES`` matches words instead of listing every name, because
-the controllers keep adding annotations and a false match is safer than a missed one.
+application, so such an Ingress fails closed, as does one that asks for any other protection. ``RULES``
+matches words instead of listing every name, because the controllers keep adding annotations and a false match
+is safer than a missed one.
 
 Source: the annotation references of ingress-nginx, NGINX Ingress Controller, APISIX and the other controllers
 in ``CONTROLLERS``.
@@ -22,6 +23,8 @@ class Effect(enum.Enum):
 
     IGNORE = enum.auto()
     """The Ingress is served and gets an Event."""
+    UNMET = enum.auto()
+    """It asks for another protection than an access restriction. Requests for the Ingress get 403."""
     DENY = enum.auto()
     """Requests for the Ingress get 403."""
     DENY_HOST = enum.auto()
@@ -30,6 +33,19 @@ class Effect(enum.Enum):
 
 def _is_off(value: str) -> bool:
     return value in ("", "false", "off", "none")
+
+
+def _is_unlimited(value: str) -> bool:
+    return value == "0" or _is_off(value)
+
+
+def _is_plain_protocol(value: str) -> bool:
+    return not any(word in value for word in ("https", "grpcs", "wss", "ssl", "tls", "auto"))
+
+
+def has_cookie_flags(value: str) -> bool:
+    """Whether a cookie's path or domain is rewritten in order to append a protective attribute."""
+    return any(word in value.lower() for word in ("secure", "httponly", "samesite"))
 
 
 def _split_comma_list(value: str) -> set[str]:
@@ -120,6 +136,23 @@ RULES: Final = (
     Rule(Effect.DENY_HOST, "auth-tls-secret server-snippet", "*"),
     Rule(Effect.DENY, "auth-type auth-url denylist-source-range configuration-snippet", "*"),
     Rule(Effect.DENY, "whitelist-source-range allowlist-source-range", "*", _allows_everyone),
+    # Rate limits. The options of a limit only matter if they are invalid.
+    Rule(Effect.UNMET, "limit-burst-multiplier", is_open=lambda value: not value or value.isdecimal()),
+    Rule(Effect.UNMET, "*rate-limit* *ratelimit* limit-* *-limit-connections", is_open=_is_unlimited),
+    # TLS versions and ciphers, and TLS to the backend.
+    Rule(Effect.IGNORE, "ssl-prefer-server-ciphers"),
+    Rule(
+        Effect.UNMET, "*cipher* *ssl-protocols *tls-protocols *tls-version* tls-min* ssl-policy ssl-options*"
+    ),
+    Rule(Effect.UNMET, "proxy-ssl-* *ssl-verify* tls-verify* secure-* server-ssl server-ca ssl-services"),
+    Rule(Effect.UNMET, "ca-certificates* *root-certificate* *serverstransport upstream-protocol.tls"),
+    Rule(Effect.UNMET, "*ssl-passthrough tls-passthrough force-ssl-redirect"),
+    Rule(
+        Effect.UNMET, "backend-protocol *serversscheme upstream-scheme protocol", is_open=_is_plain_protocol
+    ),
+    # Headers and cookie attributes that protect browsers.
+    Rule(Effect.UNMET, "*hsts* frame-deny content-security-policy content-type-nosniff allowed-hosts"),
+    Rule(Effect.UNMET, "proxy-cookie-*", is_open=lambda value: not has_cookie_flags(value)),
     # Everything else that belongs to an ingress controller.
     Rule(Effect.IGNORE, "*"),
     Rule(Effect.IGNORE, "skipper-*", "zalando.org"),

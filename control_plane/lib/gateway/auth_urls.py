@@ -15,6 +15,10 @@ _SERVICE_HOST = re.compile(r"([^.]+)\.([^.]+)\.svc(?:\..+)?")
 _HINT = "or list the host in the setting gateway.auth_url_hosts"
 
 
+class MissingService(ValueError):
+    """An ``auth-url`` names a Service of its namespace that does not exist."""
+
+
 def restrict(
     location: Location, namespace: str, allowed_hosts: frozenset[str], services: Mapping[ObjectKey, Object]
 ) -> Location:
@@ -30,19 +34,25 @@ def restrict(
     host = access.external.url.host or location.host
     if hosts.is_listed(host, allowed_hosts):
         return location
-    match = _SERVICE_HOST.fullmatch(host)
-    if match is None or match[2] != namespace:
+    if not is_in_namespace(host, namespace):
         raise ValueError(
             f"auth-url names {host}; use a Service of this namespace as NAME.{namespace}.svc, {_HINT}"
         )
-    address = _cluster_ip(services.get(ObjectKey(namespace, match[1])), match[1], access.external.url.port)
+    name = host.partition(".")[0]
+    address = _cluster_ip(services.get(ObjectKey(namespace, name)), name, access.external.url.port)
     access = replace(access, external=replace(access.external, address=address))
     return replace(location, options=replace(location.options, access=access))
 
 
+def is_in_namespace(host: str, namespace: str) -> bool:
+    """Whether a host is the name of a Service in the namespace."""
+    match = _SERVICE_HOST.fullmatch(host)
+    return match is not None and match[2] == namespace
+
+
 def _cluster_ip(service: Object | None, name: str, port: int) -> str:
     if service is None:
-        raise ValueError(f"auth-url names the Service {name}, which does not exist")
+        raise MissingService(f"auth-url names the Service {name}, which does not exist")
     if references.leads_to_gateway(service):
         raise ValueError(f"auth-url names the Service {name}, which leads back to the gateway")
     spec = service.get("spec") or {}

@@ -71,10 +71,18 @@ class Policies:
             self._parsed_policies[key_of(policy)] = self._parse_policy(policy)
             for target in _target_services(policy):
                 self._policy_by_target.setdefault(target, policy)
+        self._misdirected_services = {
+            service for service, section in self._policy_by_target if not self._has_section(service, section)
+        }
+        """The Services for which a policy names a missing port. Their ports without a policy fail closed."""
+
+    def _has_section(self, service: ObjectKey, section: str) -> bool:
+        ports = (self._services.get(service) or {"spec": {}})["spec"].get("ports") or ()
+        return not section or any(port.get("name") == section for port in ports)
 
     def has_policy(self, service: ObjectKey, port: Object) -> bool:
-        """Whether a policy applies to this port."""
-        return self._policy_for_port(service, port) is not None
+        """Whether a policy applies to this port, or may have been meant to."""
+        return self._policy_for_port(service, port) is not None or service in self._misdirected_services
 
     def tls_for_port(self, service: ObjectKey, port: Object) -> Tls | None:
         """Returns the port's TLS settings, or None if its policy was rejected and it must not be used."""
@@ -119,8 +127,7 @@ class Policies:
                     f"{service.name}"
                 )
                 return ConditionState(False, "Conflicted", message)
-            ports = (self._services.get(service) or {"spec": {}})["spec"].get("ports") or ()
-            if section and section not in {port.get("name") for port in ports}:
+            if not self._has_section(service, section):
                 return ConditionState(
                     False, "TargetNotFound", f"Service {service.name} has no port {section}"
                 )

@@ -40,7 +40,11 @@ def protection_of(ingress: Object) -> Protection:
     effects.discard(Effect.IGNORE)
     return Protection(
         parsed_options,
-        restricts_paths=is_unknown or bool(effects) or parsed_options.restricts_path_access,
+        restricts_paths=is_unknown
+        or bool(effects)
+        or parsed_options.restricts_path_access
+        or parsed_options.needs_backend_tls
+        or parsed_options.passthrough,
         restricts_hosts=is_unknown or Effect.DENY_HOST in effects or parsed_options.restricts_host_access,
     )
 

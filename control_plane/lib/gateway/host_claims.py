@@ -81,7 +81,8 @@ def decide(
     claims = (
         claim for source in sources for claim in source.claims if hosts.is_valid_hostname(claim.use.host)
     )
-    return host_ownership.decide(claims, host_ownership.read_records(namespaces), settings.shared_hosts)
+    recorded = host_ownership.read_records(namespaces)
+    return host_ownership.decide(claims, recorded, settings.shared_hosts, settings.host_namespaces)
 
 
 def _edit_order(source: _Source) -> int:

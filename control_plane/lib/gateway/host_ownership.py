@@ -91,7 +91,7 @@ def refusal_message(refused: Iterable[str]) -> str:
     return (
         f"not served for {', '.join(names[:_HOSTS_IN_MESSAGE])}{more}: another namespace owns this host or "
         "one that overlaps it, or this namespace is over its limit of host names; use another host, or have "
-        "it listed in the setting gateway.shared_hosts"
+        "this namespace listed in the setting gateway.host_namespaces, or the host in gateway.shared_hosts"
     )
 
 
@@ -104,17 +104,32 @@ def read_records(namespaces: Iterable[Object]) -> dict[str, str]:
     return owners
 
 
-def decide(claims: Iterable[Claim], recorded: Mapping[str, str], shared_hosts: frozenset[str]) -> Decision:
-    """Gives each name that has no record to the first claim that takes nothing from another namespace."""
+def decide(
+    claims: Iterable[Claim],
+    recorded: Mapping[str, str],
+    shared_hosts: frozenset[str],
+    host_namespaces: Mapping[str, tuple[str, ...]] | None = None,
+) -> Decision:
+    """Gives each name that has no record to the first claim that takes nothing from another namespace.
+
+    The names in ``host_namespaces`` belong to their namespaces jointly, whatever the records say.
+    """
+    assigned = {
+        host: names for host, names in (host_namespaces or {}).items() if hosts.is_valid_hostname(host)
+    }
     claims, refused, considered = _within_limits(
         claim for claim in claims if not hosts.is_listed(claim.use.host, shared_hosts)
     )
-    addresses = {address: _Address() for address in {"", *(claim.address for claim in claims)}}
+    addresses = {address: _Address(assigned) for address in {"", *(claim.address for claim in claims)}}
     for claim in claims:
         addresses[claim.address].expect(claim)
+    for item in addresses.values():
+        for host, names in assigned.items():
+            item.assign(host, names[0])
     for name, namespace in recorded.items():
         host, _, address = name.partition("@")
-        if address in addresses and hosts.is_valid_hostname(host) and not hosts.is_listed(host, shared_hosts):
+        is_exempt = host in assigned or hosts.is_listed(host, shared_hosts)
+        if address in addresses and hosts.is_valid_hostname(host) and not is_exempt:
             addresses[address].assign(host, namespace)
     for claim in claims:
         addresses[claim.address].claim(claim)
@@ -165,7 +180,8 @@ def _within_limits(claims: Iterable[Claim]) -> tuple[list[Claim], set[HostUse], 
 class _Address:
     """The owners of the hosts at one address. A wildcard covers its domain at any depth."""
 
-    def __init__(self) -> None:
+    def __init__(self, joint_owners: Mapping[str, tuple[str, ...]]) -> None:
+        self._joint_owners = joint_owners
         self.owners: dict[str, str] = {}
         self._covered: dict[str, dict[str, list[str]]] = {}
         """By wildcard and namespace, the owned hosts that it covers, if another namespace claims it."""
@@ -183,10 +199,17 @@ class _Address:
                 self._covered.setdefault(wildcard, {}).setdefault(namespace, []).append(host)
 
     def users(self) -> dict[str, tuple[str, ...]]:
-        return {
-            host: (owner, *sorted(self._delegators.get((host, owner), set()) - {owner}))[: limits.HOST_USERS]
-            for host, owner in self.owners.items()
-        }
+        return {host: self._users_of(host) for host in self.owners}
+
+    def _users_of(self, host: str) -> tuple[str, ...]:
+        owners = self._owners_of(host)
+        delegators = {name for owner in owners for name in self._delegators.get((host, owner), ())}
+        users = (*owners, *sorted(delegators.difference(owners)))
+        # Joint owners that exceed the limit would lose their certificates and fallbacks.
+        return () if owners[1:] and len(users) > limits.HOST_USERS else users[: limits.HOST_USERS]
+
+    def _owners_of(self, host: str) -> tuple[str, ...]:
+        return self._joint_owners.get(host) or (self.owners[host],)
 
     def expect(self, claim: Claim) -> None:
         """Takes note of a claim. All come before the first assignment."""
@@ -221,13 +244,16 @@ class _Address:
         return host in self.owners and (self._is_available(host, claim) or self._is_delegator(claim, host))
 
     def _is_available(self, host: str, claim: Claim) -> bool:
-        owner = self.owners[host]
-        return owner == claim.use.namespace or (host, owner) in claim.delegations
+        return any(
+            owner == claim.use.namespace or (host, owner) in claim.delegations
+            for owner in self._owners_of(host)
+        )
 
     def _is_delegator(self, claim: Claim, host: str) -> bool:
         """Whether it is a listener's claim, in a namespace to which the host's owner entrusts the host."""
-        delegators = self._delegators.get((host, self.owners[host]), ())
-        return claim.use.is_listener and claim.use.namespace in delegators
+        return claim.use.is_listener and any(
+            claim.use.namespace in self._delegators.get((host, owner), ()) for owner in self._owners_of(host)
+        )
 
 
 def users_of(users_by_host: Mapping[str, tuple[str, ...]], host: str) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ decides its default backend and, before any other, its certificate. ``host_owner
 namespaces off it.
 
 Source: k8s.io/api/networking/v1, and ingress-nginx for unspecified behaviour: requests never fall back to the
-paths of a less specific host, ``ImplementationSpecific`` means ``Prefix``, and hosts with a certificate
+paths of a less specific host, ``ImplementationSpecific`` means ``Prefix``, and hosts with a ``tls`` entry
 redirect to HTTPS.
 """
 
@@ -22,6 +22,7 @@ from control_plane.lib.gateway import (
     closed_paths,
     ingress_backends,
     ingress_classes,
+    ingress_passthrough,
     ingress_paths,
     ingress_selection,
     ingress_tls,
@@ -33,6 +34,7 @@ from control_plane.lib.gateway.ingress_backends import RESTRICTION_REASON
 from control_plane.lib.gateway.ingress_selection import LEGACY_CLASS_ANNOTATION as LEGACY_CLASS_ANNOTATION
 from control_plane.lib.gateway.ingress_selection import Cluster as Cluster
 from control_plane.lib.gateway.ingress_selection import all_secrets as all_secrets
+from control_plane.lib.gateway.ingress_selection import host_paths, rule_hosts
 from control_plane.lib.gateway.ingress_selection import ingress_class_name as ingress_class_name
 from control_plane.lib.gateway.ingress_selection import managed_ingresses as managed_ingresses
 from control_plane.lib.gateway.ingress_selection import referenced_secrets as referenced_secrets
@@ -47,17 +49,6 @@ NGINX = "nginx"
 ALSO_SERVES = ingress_classes.ALSO_SERVES
 REDIRECT = ingress_tls.REDIRECT
 NO_ENDPOINTS_BACKEND = ingress_backends.NO_ENDPOINTS_BACKEND
-
-
-def _rule_hosts(ingress: Object) -> list[str]:
-    rules = (ingress.get("spec") or {}).get("rules") or ()
-    return list(dict.fromkeys(str(rule.get("host") or ANY) for rule in rules))
-
-
-def _iter_host_paths(ingress: Object) -> Iterator[tuple[str, Object]]:
-    for rule in (ingress.get("spec") or {}).get("rules") or ():
-        for path in (rule.get("http") or {}).get("paths") or ():
-            yield str(rule.get("host") or ANY), path
 
 
 def _path_key(ingress: Object, host: str, path: Object) -> tuple[str, ...]:
@@ -91,10 +82,10 @@ class _Planner:
         self._class_settings = ingress_classes.read(cluster.classes)
         self._backend_builder.host_options.shared_client_cas = self._class_settings.shared_client_cas
         self._backend_builder.auth_url_hosts = self._class_settings.auth_url_hosts
+        self._backend_builder.external_name_hosts = self._class_settings.external_name_hosts
         if self._class_settings.default_certificate:
             self._certificate_selector.set_default_certificate(self._class_settings.default_certificate)
-        self._passthrough_by_host: dict[str, tuple[Object, str]] = {}
-        self._restricted_hosts: set[str] = set()
+        self._passthrough_by_host: dict[str, str] = {}
         self._unmatched_path_backends: dict[str, str] = {}
         """By host, the backend that applies its server-snippet to paths without a route."""
         self._routes: dict[str, dict[tuple[str, bool], Route]] = {}
@@ -124,6 +115,11 @@ class _Planner:
                     opts = self._read_options(ingress)
                 if opts is not None and not opts.canary:
                     admitted_ingresses.append((ingress, opts))
+                if opts is None or not opts.canary:
+                    self._certificate_selector.https_redirect_hosts |= ingress_tls.redirected_hosts(ingress)
+        self._passthrough_by_host = ingress_passthrough.backends_by_host(
+            admitted_ingresses, self._backend_builder
+        )
         for step in (self._add_ingress, self._add_host_options):
             for ingress, opts in admitted_ingresses:
                 with self._isolate_errors(ingress):
@@ -143,14 +139,16 @@ class _Planner:
         for alias, host in self._host_by_alias.items():
             if host in sites:
                 sites[alias] = msgspec.structs.replace(sites[host], host=alias, alias_of=host)
+        certificates = self._backend_builder.tls.certificates | {
+            item.name: item for item in self._certificate_selector
+        }
+        client_cas = {ca.name: ca for ca in self._backend_builder.host_options.client_cas.values()}
         return Plan(
             tuple(sorted(sites.values(), key=lambda site: site.host)),
             tuple(sorted(self._output.backends.values(), key=lambda item: item.name)),
-            tuple(self._certificate_selector),
+            tuple(certificates.values()),
             tuple(self._problems),
-            authorities=tuple(
-                {ca.name: ca for ca in self._backend_builder.host_options.client_cas.values()}.values()
-            ),
+            authorities=tuple((client_cas | self._backend_builder.tls.authorities).values()),
             canaries=(*self._canary_rules, *self._backend_builder.fallback_rules.values()),
             default_certificate=certificate_name(default) if default else "",
             header_bytes=min(header_bytes, limits.REQUESTED_HEADER_BYTES),
@@ -201,16 +199,8 @@ class _Planner:
                     host in self._certificate_selector.https_redirect_hosts,
                     has_regex,
                     client_ca.name if client_ca else "",
-                    self._passthrough_backend(host),
+                    self._passthrough_by_host.get(host, ""),
                 )
-
-    def _passthrough_backend(self, host: str) -> str:
-        ingress, backend = self._passthrough_by_host.get(host, ({}, ""))
-        if backend and host in self._restricted_hosts:
-            message = f"ssl-passthrough is ignored for host {host}: it would bypass the access restrictions"
-            self._add_problem(ingress, ingress_backends.IGNORED_ANNOTATION_REASON, message)
-            return ""
-        return backend
 
     def _uses_nginx_semantics(self, ingress: Object) -> bool:
         return (
@@ -220,7 +210,7 @@ class _Planner:
 
     def _read_options(self, ingress: Object) -> options.Options:
         """Read the annotations, and record those that affect other Ingresses."""
-        all_paths, hosts = list(_iter_host_paths(ingress)), _rule_hosts(ingress)
+        all_paths, hosts = list(host_paths(ingress)), rule_hosts(ingress)
         if ingress_class_name(ingress) in self._class_settings.external_names:
             self._backend_builder.external_name_ingresses.add(key_of(ingress))
         opts = self._backend_builder.read_annotations(ingress, hosts, max(len(all_paths), len(hosts)))
@@ -241,15 +231,15 @@ class _Planner:
         if protection.chosen.canary or not protection.restricts_paths:
             return None
         self._rejected_ingresses.add(key_of(ingress))
-        self._backend_builder.fail_closed(ingress, _rule_hosts(ingress) if protection.restricts_hosts else ())
-        for host, path in _iter_host_paths(ingress):
+        self._backend_builder.fail_closed(ingress, rule_hosts(ingress) if protection.restricts_hosts else ())
+        for host, path in host_paths(ingress):
             if ingress_paths.needs_regex(protection.chosen, path):
                 self._path_reader.regex_hosts.add((namespace_of(ingress), host))
         return msgspec.structs.replace(protection.chosen, app_root="", www_redirect=False, header_bytes=0)
 
     def _add_ingress(self, ingress: Object, opts: options.Options) -> None:
         spec, name = ingress.get("spec") or {}, "/".join(key_of(ingress))
-        hosts = host_names.filter_valid_hosts(_rule_hosts(ingress), ingress, self._problems)
+        hosts = host_names.filter_valid_hosts(rule_hosts(ingress), ingress, self._problems)
         for host in hosts:
             self._routes.setdefault(host, {})
             self._host_owners.setdefault(host, namespace_of(ingress))
@@ -259,7 +249,7 @@ class _Planner:
                     f"requests for host {host} get 403: Ingress {name_of(denying_ingress)} restricts the host"
                 )
                 self._add_problem(ingress, RESTRICTION_REASON, message)
-        for host, path in _iter_host_paths(ingress):
+        for host, path in host_paths(ingress):
             if host in self._routes:
                 self._add_path(
                     ingress, path, directives.Location(name, opts, host, str(path.get("path") or "/"))
@@ -275,41 +265,11 @@ class _Planner:
             self._default_backends.setdefault(host, {}).setdefault(namespace_of(ingress), target)
         if key_of(ingress) not in self._rejected_ingresses:
             named_hosts = [host for host in hosts if host != ANY]
-            self._certificate_selector.add(
-                ingress, named_hosts, always_redirects=self._uses_nginx_semantics(ingress)
-            )
+            self._certificate_selector.add(ingress, named_hosts)
         for host in (host for host in hosts if self._host_owners[host] == namespace_of(ingress)):
-            if opts.restricts_path_access or self._backend_builder.is_denied(ingress, host):
-                self._restricted_hosts.add(host)
             if opts.host_snippet.steps:
                 self._unmatched_path_backends[host] = self._backend_builder.unmatched_path_backend(
                     ingress, host
-                )
-        if opts.passthrough:
-            self._add_passthrough(ingress, opts)
-
-    def _add_passthrough(self, ingress: Object, opts: options.Options) -> None:
-        """As in ingress-nginx, the backend of the path / gets all TLS connections for the host."""
-        backends = {
-            host: path.get("backend")
-            for host, path in _iter_host_paths(ingress)
-            if (path.get("path") or "/") == "/"
-        }
-        for host in _rule_hosts(ingress):
-            backend_ref = backends.get(host) or (ingress.get("spec") or {}).get("defaultBackend")
-            owns_host = "*" not in host and self._host_owners.get(host) == namespace_of(ingress)
-            if (
-                owns_host
-                and backend_ref
-                and (backend := self._backend_builder.passthrough_backend(ingress, backend_ref, opts))
-            ):
-                self._passthrough_by_host.setdefault(host, (ingress, backend))
-            else:
-                message = "it needs the path /, pods as its backend, and an exact host of this namespace"
-                self._add_problem(
-                    ingress,
-                    ingress_backends.IGNORED_ANNOTATION_REASON,
-                    f"ssl-passthrough is ignored for host {host}: {message}",
                 )
 
     def _add_host_options(self, ingress: Object, opts: options.Options) -> None:
@@ -317,7 +277,7 @@ class _Planner:
         if not (opts.app_root or opts.aliases or opts.www_redirect):
             return
         aliases = host_names.filter_valid_hosts(opts.aliases, ingress, self._problems)
-        for host in _rule_hosts(ingress):
+        for host in rule_hosts(ingress):
             if self._host_owners.get(host) != namespace_of(ingress):
                 message = f"annotations for the whole host {host} are ignored: another namespace had it first"
                 self._add_problem(ingress, "Conflict", message)
@@ -383,9 +343,17 @@ class _Planner:
             (opts.snippet.restricts_access or opts.restricts_host_access)
             and (opts.snippet, opts.host_snippet, opts.client_tls) != inherited_options
         )
-        if self._backend_builder.is_denied(canary_ingress, location.host) or has_own_restrictions:
+        has_own_protections = opts.rate_limits not in (None, location.options.rate_limits) or (
+            opts.needs_backend_tls and opts.backend_tls != location.options.backend_tls
+        )
+        if (
+            self._backend_builder.is_denied(canary_ingress, location.host)
+            or has_own_restrictions
+            or has_own_protections
+        ):
             message = (
-                f"the canary is not used: it needs the same access restrictions as Ingress {name_of(ingress)}"
+                "the canary is not used: it needs the same access restrictions and other protections as "
+                f"Ingress {name_of(ingress)}"
             )
             self._add_problem(canary_ingress, RESTRICTION_REASON, message)
             return self._backend_builder.resolve_backend(ingress, backend_ref, location)
@@ -404,7 +372,7 @@ class _Planner:
 
 
 def _catch_all_namespace(ingresses: Iterable[Object]) -> str:
-    namespaces = {namespace_of(ingress) for ingress in ingresses if ANY in (_rule_hosts(ingress) or [ANY])}
+    namespaces = {namespace_of(ingress) for ingress in ingresses if ANY in (rule_hosts(ingress) or [ANY])}
     return namespaces.pop() if len(namespaces) == 1 else ""
 
 

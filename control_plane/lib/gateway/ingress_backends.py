@@ -1,6 +1,6 @@
 """Resolves the backends of Ingresses and applies their annotations; pure.
 
-An Ingress whose access restrictions cannot be enforced gets the backend that returns 403.
+An Ingress whose protections cannot be enforced gets the backend that returns 403.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable, Mapping
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
-from control_plane.lib.gateway import auth_urls, ingress_hosts, limits
+from control_plane.lib.gateway import auth_urls, ingress_backend_tls, ingress_hosts, limits
 from control_plane.lib.gateway import hosts as host_names
 from control_plane.lib.gateway.annotations import Effect, classify
 from control_plane.lib.gateway.endpoint_selection import ServiceBackends, SlicesOf
@@ -23,6 +23,7 @@ NO_ENDPOINTS_BACKEND = "_nowhere"
 """The backend of routes whose Service cannot be found: it has no pods."""
 _NOT_FOUND = Backend("_not_found", lines=("http-request return status 404",))
 RESTRICTION_REASON, IGNORED_ANNOTATION_REASON = "UnsupportedAccessRestriction", "UnsupportedAnnotation"
+PROTECTION_REASON = "UnsupportedProtection"
 
 
 class Backends:
@@ -42,6 +43,9 @@ class Backends:
         self._annotated_paths: Counter[tuple[str, str]] = Counter()
         self.output = Output()
         self.host_options = ingress_hosts.Hosts(secrets)
+        self.tls = ingress_backend_tls.BackendCertificates(secrets)
+        self.external_name_hosts: frozenset[str] | None = None
+        """The targets that ExternalName Services can have, or None for all."""
         self.external_name_ingresses: set[ObjectKey] = set()
         """The Ingresses that can use ExternalName Services."""
         self.auth_url_hosts: frozenset[str] | None = None
@@ -55,7 +59,7 @@ class Backends:
     def _add_problem(self, ingress: Object, reason: str, message: str) -> None:
         self._problems.append(Fault(ingress, reason, message))
 
-    def _deny_ingress(self, ingress: Object, reason: str, cause: str) -> None:
+    def deny_ingress(self, ingress: Object, reason: str, cause: str) -> None:
         self.denied_ingresses.add(key_of(ingress))
         self._add_problem(ingress, reason, f"all requests get 403, because {cause}")
 
@@ -73,13 +77,21 @@ class Backends:
         labels = {
             key: f"{key} ({unread_annotations[key]})" if unread_annotations[key] else key for key in effects
         }
-        if restrictions := [labels[key] for key, effect in effects.items() if effect is not Effect.IGNORE]:
+        denying = (Effect.DENY, Effect.DENY_HOST)
+        unmet = [labels[key] for key, effect in effects.items() if effect is Effect.UNMET]
+        unmet += [*parsed_options.host_snippet.unmet, *parsed_options.snippet.unmet]
+        if restrictions := [labels[key] for key, effect in effects.items() if effect in denying]:
             cause = (
                 "the gateway cannot enforce these annotations, which can restrict access; correct them, or "
                 f"protect the application in another way and remove them: {', '.join(restrictions)}"
             )
-            self._deny_ingress(ingress, RESTRICTION_REASON, cause)
-        if Effect.DENY_HOST in effects.values():
+            self.deny_ingress(ingress, RESTRICTION_REASON, cause)
+        elif unmet:
+            cause = (
+                f"the gateway cannot provide these protections; correct or remove them: {', '.join(unmet)}"
+            )
+            self.deny_ingress(ingress, PROTECTION_REASON, cause)
+        if Effect.DENY_HOST in effects.values() or parsed_options.host_snippet.unmet:
             for host in hosts:
                 self.denied_hosts.setdefault((namespace_of(ingress), host), ingress)
         if ignored_annotations := [labels[key] for key, effect in effects.items() if effect is Effect.IGNORE]:
@@ -93,7 +105,7 @@ class Backends:
             self._add_problem(ingress, IGNORED_ANNOTATION_REASON, message)
         if parsed_options != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
             cause = f"it has ingress-nginx annotations and more than {limits.ANNOTATED_PATHS} paths; split it"
-            self._deny_ingress(ingress, "Refused", cause)
+            self.deny_ingress(ingress, "Refused", cause)
             self.fail_closed(ingress, hosts if parsed_options.restricts_host_access else ())
             return options.DEFAULTS
         if parsed_options.access.basic:
@@ -102,7 +114,7 @@ class Backends:
             self.host_options.add(ingress, () if parsed_options.canary else hosts, parsed_options)
         except ValueError as error:
             is_missing = isinstance(error, ingress_hosts.MissingSecret)
-            self._deny_ingress(ingress, "SecretNotFound" if is_missing else RESTRICTION_REASON, str(error))
+            self.deny_ingress(ingress, "SecretNotFound" if is_missing else RESTRICTION_REASON, str(error))
             self.fail_closed(ingress, hosts if parsed_options.restricts_host_access else ())
         return parsed_options
 
@@ -110,7 +122,7 @@ class Backends:
         secret = self._secrets.get(ObjectKey(namespace_of(ingress), basic_auth.secret))
         key = password_key(namespace_of(ingress), basic_auth)
         if secret is None:
-            self._deny_ingress(ingress, "SecretNotFound", f"Secret {basic_auth.secret} does not exist")
+            self.deny_ingress(ingress, "SecretNotFound", f"Secret {basic_auth.secret} does not exist")
             return
         if key not in self.output.password_hashes:
             try:
@@ -118,7 +130,7 @@ class Backends:
                     secret.get("data") or {}, is_map=basic_auth.is_map
                 )
             except ValueError as error:
-                self._deny_ingress(
+                self.deny_ingress(
                     ingress, "InvalidPasswords", f"Secret {basic_auth.secret} is unusable: {error}"
                 )
                 return
@@ -165,7 +177,7 @@ class Backends:
             lines = tuple(error_pages.fallback_header_rules())
             fallback = msgspec.structs.replace(location.default_backend, lines=lines)
             fallback_opts = msgspec.structs.replace(
-                options_of_path, protocol=None, error_codes=(), affinity=None
+                options_of_path, protocol=None, backend_tls=None, error_codes=(), affinity=None
             )
             fallback_name = self._backend_variant(
                 ingress, fallback, msgspec.structs.replace(location, options=fallback_opts), ""
@@ -197,7 +209,8 @@ class Backends:
         scope = (namespace_of(ingress), location.host)
         host_options = self.host_options.options_for(*scope)
         has_host_options = host_options is not directives.NO_HOST_OPTIONS
-        if location.options is options.DEFAULTS and not canary_role and not has_host_options:
+        is_plain = location.options is options.DEFAULTS and not location.path.startswith(directives.ACME_PATH)
+        if is_plain and not canary_role and not has_host_options:
             return self.output.add_backend(base_backend)
         self._annotated_paths[scope] += has_host_options
         try:
@@ -213,13 +226,22 @@ class Backends:
                 if self.auth_url_hosts is not None:
                     location = auth_urls.restrict(location, scope[0], self.auth_url_hosts, self._services)
                 backend = directives.backend_for_location(base_backend, location, self.output, canary_role)
-                self._variants[variant] = self.output.add_backend(backend)
+                self._variants[variant] = self.output.add_backend(self._with_tls(ingress, backend, location))
             return self._variants[variant]
         except ValueError as error:
             self._add_problem(
                 ingress, RESTRICTION_REASON, f"requests for host {location.host} get 403: {error}"
             )
             return self.output.add_backend(FORBIDDEN)
+
+    def _with_tls(self, ingress: Object, backend: Backend, location: directives.Location) -> Backend:
+        try:
+            return self.tls.apply(backend, location)
+        except ValueError as error:
+            self._add_problem(
+                ingress, PROTECTION_REASON, f"requests for host {location.host} get 403: {error}"
+            )
+            return FORBIDDEN
 
     def _default_backend(self, ingress: Object, name: str) -> Backend | None:
         """As in ingress-nginx, the default-backend annotation means the first port of a Service."""
@@ -253,7 +275,10 @@ class Backends:
         port = self._service_backends.find_port(service, port_ref)
         is_external = spec.get("type") == "ExternalName"
         if is_external and key_of(ingress) not in self.external_name_ingresses:
-            message = f"Service {key.name} is of type ExternalName, which needs gateway.external_names: true"
+            message = (
+                f"Service {key.name} is of type ExternalName, which needs its target in "
+                "gateway.external_name_hosts, or gateway.external_names: true"
+            )
             self._add_problem(ingress, "Unsupported", message)
             return empty_backend
         if is_external and port is None and port_ref.get("number"):
@@ -283,6 +308,10 @@ class Backends:
         host = name.lower().removesuffix(".")
         if "*" in host or not host_names.is_valid_hostname(host):
             self._add_problem(ingress, "Unsupported", f"the externalName {name[:300]!r} is not a hostname")
+            return None
+        if self.external_name_hosts is not None and not host_names.is_listed(host, self.external_name_hosts):
+            message = f"the externalName {host} is not listed in the setting gateway.external_name_hosts"
+            self._add_problem(ingress, "Unsupported", message)
             return None
         target = port.get("targetPort")
         lines = tuple(

@@ -107,6 +107,9 @@ class _Estimator:
                 self._secrets.get(options.secret_key(opts.client_tls.secret, namespace))
             )
             size += ca_bytes * (len(ingress["spec"].get("rules") or ()) + len(opts.aliases))
+        if opts.backend_tls:  # HAProxy loads the certificates for each backend.
+            secret = ObjectKey(namespace, opts.backend_tls.secret)
+            size += budget.certificate_size(self._secrets.get(secret)) * len(_paths(ingress))
         shared[namespace, _nginx_items(ingress)] = sizes.file_bytes
         variants: dict[Hashable, int] = {}
         captures = opts.path_captures

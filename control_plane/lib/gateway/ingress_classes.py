@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -16,15 +16,21 @@ ALSO_SERVES = "kubeforge.io/also-serves"
 DEFAULT_CERTIFICATE = "kubeforge.io/default-certificate"
 #: ``true`` or ``false``: whether backends can be ExternalName Services. Unset, only in ``ALSO_SERVES``.
 EXTERNAL_NAMES = "kubeforge.io/external-names"
+#: The targets, separated by commas, that ExternalName backends can have unless ``EXTERNAL_NAMES`` allows all.
+EXTERNAL_NAME_HOSTS = "kubeforge.io/external-name-hosts"
 #: The Secrets, as ``namespace/name`` and separated by commas, that any Ingress can use as its client CA.
 SHARED_CLIENT_CAS = "kubeforge.io/shared-client-cas"
 #: ``true`` if a host name belongs to the namespace that claimed it first.
 EXCLUSIVE_HOSTS = "kubeforge.io/exclusive-hosts"
-#: The host names and wildcards, separated by commas, that every namespace can use nevertheless.
+#: The host names and wildcards, separated by commas, that several namespaces can use nevertheless.
 SHARED_HOSTS = "kubeforge.io/shared-hosts"
+#: Limits some of ``SHARED_HOSTS`` to namespaces, as in ``a.example.com=shop+blog,b.example.com=shop``.
+HOST_NAMESPACES = "kubeforge.io/host-namespaces"
 #: ``true`` if an ``auth-url`` can only name a Service of its namespace, or one of ``AUTH_URL_HOSTS``.
 RESTRICT_AUTH_URLS = "kubeforge.io/restrict-auth-urls"
 AUTH_URL_HOSTS = "kubeforge.io/auth-url-hosts"
+#: ``true`` once `up` has checked that no route depends on a protection being ignored. Only `up` reads it.
+PROTECTIONS_CHECKED = "kubeforge.io/protections-checked"
 #: The ports on which HAProxy serves HTTP and HTTPS, such as ``8080,8443``.
 PORTS = "kubeforge.io/ports"
 STANDARD_PORTS = (80, 443)
@@ -48,6 +54,11 @@ class Classes(msgspec.Struct, frozen=True):
     """None if an ``auth-url`` can name any host."""
     ports: tuple[int, int] = STANDARD_PORTS
     reserved_ports: tuple[range, ...] = DEFAULT_RESERVED_PORTS
+    host_namespaces: Mapping[str, tuple[str, ...]] = {}
+    """The hosts that the administrator has given to certain namespaces. ``shared_hosts`` are open to all."""
+    external_name_hosts: frozenset[str] | None = None
+    """None if an ExternalName Service can have any target."""
+    are_protections_checked: bool = False
 
 
 def read(classes: Iterable[Object]) -> Classes:
@@ -65,19 +76,26 @@ def read(classes: Iterable[Object]) -> Classes:
     )
     class_names = replaced_classes | set(map(name_of, managed_classes))
     namespace, _, secret = annotation_value(DEFAULT_CERTIFICATE).partition("/")
+    entries = (item.partition("=") for item in sorted(annotation_items(HOST_NAMESPACES)))
+    host_namespaces = {host: tuple(names.split("+")) for host, _, names in entries}
+    external_names = annotation_value(EXTERNAL_NAMES)
+    external_hosts = None if external_names == "true" else annotation_items(EXTERNAL_NAME_HOSTS) or None
     return Classes(
         class_names,
         replaced_classes,
         ObjectKey(namespace, secret) if namespace and secret else None,
         {"true": class_names, "false": frozenset[str]()}.get(
-            annotation_value(EXTERNAL_NAMES), replaced_classes
+            "true" if external_hosts else external_names, replaced_classes
         ),
         annotation_items(SHARED_CLIENT_CAS),
         annotation_value(EXCLUSIVE_HOSTS) == "true",
-        annotation_items(SHARED_HOSTS),
+        annotation_items(SHARED_HOSTS).difference(host_namespaces),
         annotation_items(AUTH_URL_HOSTS) if annotation_value(RESTRICT_AUTH_URLS) == "true" else None,
         _parse_ports(annotation_value(PORTS)),
         _parse_ranges(annotation_value(RESERVED_PORTS)) or DEFAULT_RESERVED_PORTS,
+        host_namespaces,
+        external_hosts,
+        annotation_value(PROTECTIONS_CHECKED) == "true",
     )
 
 

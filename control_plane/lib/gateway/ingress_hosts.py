@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, name_of, namespace_of
-from control_plane.lib.gateway import certificate_validation
+from control_plane.lib.gateway import certificate_validation, chain_depth
 from control_plane.lib.gateway.model import ANY, CABundle, content_hash
 from control_plane.lib.gateway.nginx import snippets
 from control_plane.lib.gateway.nginx.directives import NO_HOST_OPTIONS, HostOptions
-from control_plane.lib.gateway.nginx.options import PREFIX, Options, secret_key
+from control_plane.lib.gateway.nginx.options import PREFIX, ClientTls, Options, secret_key
 
 
 class Hosts:
@@ -26,7 +26,7 @@ class Hosts:
         """The Secrets, as ``namespace/name``, that other namespaces can use."""
         self._host_owners: dict[str, str] = {}
         self._options_by_host: dict[tuple[str, str], HostOptions] = {}
-        self._loaded_cas: dict[ObjectKey, CABundle] = {}
+        self._loaded_cas: dict[tuple[ObjectKey, int | None], CABundle] = {}
         self.client_cas: dict[str, CABundle] = {}
         self.rewriting_hosts: set[str] = set()
         """The hosts on which a server-snippet changes the path."""
@@ -41,7 +41,7 @@ class Hosts:
             self._host_owners.setdefault(host, namespace)
         if options.client_tls is None and options.host_snippet == snippets.EMPTY:
             return
-        bundle = self._load_client_ca(namespace, options.client_tls.secret) if options.client_tls else None
+        bundle = self._load_client_ca(namespace, options.client_tls) if options.client_tls else None
         has_snippet, changes_route = (
             options.host_snippet != snippets.EMPTY,
             options.host_snippet.changes_route,
@@ -65,22 +65,25 @@ class Hosts:
                 host_options = msgspec.structs.replace(host_options, snippet=options.host_snippet)
             self._options_by_host[namespace, host] = host_options
 
-    def _load_client_ca(self, namespace: str, name: str) -> CABundle:
+    def _load_client_ca(self, namespace: str, client: ClientTls) -> CABundle:
+        name, key = client.secret, secret_key(client.secret, namespace)
         if "/" in name and name not in self.shared_client_cas:
             raise ValueError(
                 f"{PREFIX}auth-tls-secret names the Secret {name} of another namespace; copy it to this "
                 "namespace, or list it in the setting gateway.shared_client_cas"
             )
-        if (key := secret_key(name, namespace)) in self._loaded_cas:
-            return self._loaded_cas[key]
+        if (key, client.depth) in self._loaded_cas:
+            return self._loaded_cas[key, client.depth]
         secret = self._secrets.get(key)
         if secret is None:
             raise MissingSecret(f"Secret {name} does not exist")
         try:
             pem, crl = certificate_validation.client_ca_of(secret)
+            pem = chain_depth.limit(pem, client.depth)
         except certificate_validation.InvalidCertificate as error:
             raise ValueError(f"Secret {name} is unusable: {error}") from error
-        return self._loaded_cas.setdefault(key, CABundle(f"clients-{content_hash((pem, crl))}", pem, crl))
+        bundle = CABundle(f"clients-{content_hash((pem, crl))}", pem, crl)
+        return self._loaded_cas.setdefault((key, client.depth), bundle)
 
 
 class MissingSecret(ValueError):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -10,7 +10,7 @@ from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, na
 from control_plane.lib.gateway import budget, ingress_budget, ingress_classes, limits
 from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
-from control_plane.lib.gateway.model import Fault
+from control_plane.lib.gateway.model import ANY, Fault
 from control_plane.lib.gateway.nginx import options
 
 LEGACY_CLASS_ANNOTATION = "kubernetes.io/ingress.class"
@@ -46,13 +46,28 @@ def ingress_class_name(ingress: Object) -> str:
     return str(spec.get("ingressClassName") or annotations_of(ingress).get(LEGACY_CLASS_ANNOTATION) or "")
 
 
+def rule_hosts(ingress: Object) -> list[str]:
+    rules = (ingress.get("spec") or {}).get("rules") or ()
+    return list(dict.fromkeys(str(rule.get("host") or ANY) for rule in rules))
+
+
+def host_paths(ingress: Object) -> Iterator[tuple[str, Object]]:
+    for rule in (ingress.get("spec") or {}).get("rules") or ():
+        for path in (rule.get("http") or {}).get("paths") or ():
+            yield str(rule.get("host") or ANY), path
+
+
 def referenced_secrets(ingress: Object, shared_client_cas: Container[str] = ()) -> list[ObjectKey]:
     """The Secrets with its certificates and passwords."""
     namespace = ingress["metadata"]["namespace"]
     tls = (ingress.get("spec") or {}).get("tls") or ()
     names = dict.fromkeys(entry["secretName"] for entry in tls if entry.get("secretName"))
     shared = []
-    for get_secret_name in (options.basic_auth_secret_name, options.client_ca_secret_name):
+    for get_secret_name in (
+        options.basic_auth_secret_name,
+        options.client_ca_secret_name,
+        options.backend_secret_name,
+    ):
         name = get_secret_name(annotations_of(ingress), namespace)
         if "/" in name and name in shared_client_cas:
             shared.append(options.secret_key(name, namespace))

@@ -28,6 +28,18 @@ class _CertificateCandidate(msgspec.Struct, frozen=True):
     has_rule: bool
 
 
+def redirected_hosts(ingress: Object) -> set[str]:
+    """Returns the hosts of the rules that a ``tls`` entry covers, whether or not its Secret is usable."""
+    spec = ingress.get("spec") or {}
+    if not spec.get("tls") or annotations_of(ingress).get(REDIRECT) == "false":
+        return set()
+    hosts = {str(rule["host"]) for rule in spec.get("rules") or () if rule.get("host")}
+    if not all(entry.get("hosts") for entry in spec["tls"]):
+        return hosts
+    covered = {host for entry in spec["tls"] for host in entry["hosts"]}
+    return {host for host in hosts if host in covered or host_names.wildcard_for(host) in covered}
+
+
 class Certificates:
     """Collects the certificate to serve for each Ingress host."""
 
@@ -60,36 +72,28 @@ class Certificates:
         else:
             self.default_secret_key = key
 
-    def add(self, ingress: Object, hosts: list[str], *, always_redirects: bool) -> None:
-        """Adds an Ingress's certificates.
-
-        With ``always_redirects``, a host that only has the default certificate redirects too.
-        """
-        covered_hosts: set[str] = set()
+    def add(self, ingress: Object, hosts: list[str]) -> None:
+        """Adds an Ingress's certificates."""
         rule_hosts = set(hosts)
         self._added_count += 1
         for tls in (ingress.get("spec") or {}).get("tls") or ():
             tls_hosts = host_names.filter_valid_hosts(tls.get("hosts") or hosts, ingress, self._problems)
             key = ObjectKey(namespace_of(ingress), str(tls.get("secretName") or ""))
-            if key not in self._secret_problems:
-                self._secret_problems[key] = self._load_secret(key)
-            problem = self._secret_problems[key]
-            if not key.name and self.default_secret_key:
-                covered_hosts.update(tls_hosts)
-                continue
-            if always_redirects or not problem:
-                covered_hosts.update(tls_hosts)
-            if problem:
+            if problem := self.secret_problem(key):
                 self._problems.append(Fault(ingress, *problem))
                 continue
-            for host in tls_hosts:
+            for host in tls_hosts if key.name else ():
                 candidate = _CertificateCandidate(self._added_count, host, key, ingress, host in rule_hosts)
                 self._candidates.setdefault(host, []).append(candidate)
                 self._oldest_candidates.setdefault((host, key.namespace), candidate)
-        if annotations_of(ingress).get(REDIRECT) != "false":
-            self.https_redirect_hosts |= {
-                host for host in hosts if covered_hosts & {host, host_names.wildcard_for(host)}
-            }
+
+    def secret_problem(self, key: ObjectKey) -> tuple[str, str] | None:
+        """Returns the reason and message of an Event if a ``tls`` entry gets no certificate from it."""
+        if not key.name and self.default_secret_key:
+            return None
+        if key not in self._secret_problems:
+            self._secret_problems[key] = self._load_secret(key)
+        return self._secret_problems[key]
 
     def share_with_alias(self, host: str, alias: str) -> None:
         """Serve a host's certificate for an alias that has none."""

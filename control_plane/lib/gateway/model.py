@@ -50,6 +50,10 @@ class Tls(msgspec.Struct, frozen=True):
     name: str
     authorities: str = ""
     certificate: str = ""
+    verifies: bool = True
+    ciphers: str = ""
+    versions: tuple[str, ...] = ()
+    """The allowed versions of TLS, the oldest first, if they are restricted."""
 
 
 class ServicePort(NamedTuple):

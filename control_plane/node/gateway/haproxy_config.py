@@ -343,6 +343,7 @@ def _render_config(
         if backend.external_name:
             yield f"    http-request add-header {normalization.LOOP_HEADER} {settings.cluster_id}"
             sni = f" sni str({backend.external_name})" if backend.protocol in ("https", "h2") else ""
+            sni = "" if backend.tls else sni
             yield f"    server external 0.0.0.0:0{_server_options(backend, settings)}{sni}"
         yield from _server_lines(backend, slots[backend.name], settings)
 
@@ -474,8 +475,12 @@ def _server_options(backend: Backend, settings: Settings) -> str:
     ca_file = settings.authorities or DEFAULT_CERTIFICATE
     file = f"{backend.tls.authorities}.pem" if backend.tls.authorities else ca_file
     crt_option = f" crt {backend.tls.certificate}.pem" if backend.tls.certificate else ""
-    names = f"sni str({backend.tls.name}) verifyhost {backend.tls.name}"
-    return f" ssl verify required ca-file {file} {names}{crt_option}{_ALPN_OPTIONS[backend.protocol]}"
+    name, versions = backend.tls.name, backend.tls.versions
+    options = f"required ca-file {file} sni str({name}) verifyhost {name}"
+    options = options if backend.tls.verifies else f"none sni str({name})"
+    options += f" ciphers {backend.tls.ciphers}" if backend.tls.ciphers else ""
+    options += f" ssl-min-ver {versions[0]} ssl-max-ver {versions[-1]}" if versions else ""
+    return f" ssl verify {options}{crt_option}{_ALPN_OPTIONS[backend.protocol]}"
 
 
 def runtime_api_commands(before: Slots | None, after: Slots) -> list[str]:
@@ -508,7 +513,13 @@ _PROTOCOLS = {
     "https": " ssl verify none alpn http/1.1",
     "h2": " ssl verify none alpn h2",
 }
-_ALPN_OPTIONS = {"http": " alpn http/1.1", "https": " alpn http/1.1", "h2c": " alpn h2", "tcp": ""}
+_ALPN_OPTIONS = {
+    "http": " alpn http/1.1",
+    "https": " alpn http/1.1",
+    "h2c": " alpn h2",
+    "h2": " alpn h2",
+    "tcp": "",
+}
 
 _LUA_SETTINGS = (".if version_atleast(3.2)", "tune.lua.bool-sample-conversion normal", ".endif")
 """Newer versions warn unless this precedes all scripts, and older ones reject it."""

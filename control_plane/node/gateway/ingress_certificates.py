@@ -1,12 +1,10 @@
-"""Decides which certificate and client CA serve each server name on the HTTPS port of Ingresses; pure."""
+"""Renders the certificate and client CA of each server name on the HTTPS port of Ingresses; pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
-
-from control_plane.lib.gateway import host_ownership, hosts, server_names
+from control_plane.lib.gateway import host_certificates, hosts, server_names
 from control_plane.lib.gateway.model import Frontend, Plan
 
 SELF_SIGNED = "default"
@@ -16,7 +14,7 @@ def crt_list_entries(plan: Plan, gateways: Frontend | None) -> Iterator[str]:
     """Yields the crt-list entries. The first is the default for unknown hosts."""
     default = plan.default_certificate or SELF_SIGNED
     yield f"{default}.pem {server_names.PLACEHOLDER_SERVER_NAME}"
-    entries = _entries_of_host_users(plan, gateways, default)
+    entries = host_certificates.by_server_name(plan, gateways, default)
     bundles = {bundle.name: bundle for bundle in plan.authorities}
     ca_bundle_by_host = {site.host: bundles[site.client_ca] for site in plan.sites if site.client_ca}
     by_name = {host: certificate for certificate, host in entries}
@@ -39,40 +37,3 @@ def crt_list_entries(plan: Plan, gateways: Frontend | None) -> Iterator[str]:
     yield from server_names.crt_list_lines(
         [entry for entry in entries if entry[1] not in ca_bundle_by_host], ca_bundle_by_host.keys()
     )
-
-
-def _entries_of_host_users(plan: Plan, gateways: Frontend | None, default: str) -> server_names.Entries:
-    """Returns the certificate for each name. With exclusive hosts, only a name's users can choose it."""
-    users_by_host = plan.host_users.get("", {})
-    listener_namespaces: dict[str, set[str]] = {}
-    for certificate, namespace in gateways.certificate_users if gateways else ():
-        listener_namespaces.setdefault(certificate, set()).add(namespace)
-
-    def may_serve(certificate: str, host: str) -> bool:
-        users = host_ownership.users_of(users_by_host, host) if users_by_host else ()
-        return (
-            not users
-            or certificate == default
-            or server_names.certificate_namespace(certificate) in users
-            or not listener_namespaces.get(certificate, set()).isdisjoint(users)
-        )
-
-    certificates = tuple(
-        msgspec.structs.replace(item, hosts=tuple(host for host in item.hosts if may_serve(item.name, host)))
-        for item in plan.certificates
-    )
-    entries = [(certificate.name, host) for certificate in certificates for host in certificate.hosts]
-    if gateways is not None:
-        own_plan = msgspec.structs.replace(plan, certificates=certificates)
-        entries = [
-            entry
-            for entry in server_names.shared_port_certificates(own_plan, gateways, may_serve)
-            if may_serve(*entry)
-        ]
-    by_name = {host: certificate for certificate, host in entries}
-    # HAProxy would take another namespace's wildcard for these.
-    return entries + [
-        (default, host)
-        for host in sorted(users_by_host.keys() - by_name.keys())
-        if not may_serve(by_name.get(hosts.wildcard_for(host), default), host)
-    ]

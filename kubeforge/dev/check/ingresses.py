@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from control_plane.api.meta import Object, ObjectKey, key_of, uid_of
-from control_plane.lib.gateway import ingress
+from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of, uid_of
+from control_plane.lib.gateway import auth_urls, ingress, ingress_classes
+from control_plane.lib.gateway.nginx import options
 from kubeforge.dev.check.documents import Manifest
 from kubeforge.dev.check.model import Finding
 
 _KNOWN_CLASSES = ("", ingress.CLASS, ingress.NGINX)
 #: Other reasons depend on objects that need not be among the files.
-_REASONS = ("UnsupportedAccessRestriction", "UnsupportedAnnotation", "Unsupported", "InvalidPath", "Refused")
+_ANNOTATION_REASONS = ("UnsupportedAccessRestriction", "UnsupportedProtection", "UnsupportedAnnotation")
+_REASONS = (*_ANNOTATION_REASONS, "Unsupported", "InvalidPath", "Refused")
 
 
 def ingress_findings(valid: Sequence[Manifest]) -> Iterator[Finding]:
@@ -51,7 +53,12 @@ def _ingress_problems(item: Object, services: dict[ObjectKey, Object]) -> Iterat
         yield field, f"the class {name} is served only if the setting gateway.classes lists it"
     if any(not entry.get("secretName") for entry in spec.get("tls") or ()):
         yield "spec.tls", "a tls entry without secretName needs the setting gateway.default_certificate"
+    auth = options.parse(annotations_of(item), namespace_of(item))[0].access.external
+    if auth and not auth_urls.is_in_namespace(auth.url.host, namespace_of(item)):
+        message = "an auth-url outside the Ingress's namespace needs the setting gateway.auth_url_hosts"
+        yield "metadata.annotations", message
     class_annotations = {} if name in ("", ingress.CLASS) else {ingress.ALSO_SERVES: name}
+    class_annotations[ingress_classes.EXTERNAL_NAMES] = "false"
     ingress_class = {
         "metadata": {"name": name, "annotations": class_annotations},
         "spec": {"controller": ingress.CONTROLLER},
@@ -59,5 +66,5 @@ def _ingress_problems(item: Object, services: dict[ObjectKey, Object]) -> Iterat
     for problem in ingress.compile_ingresses(
         ingress.Cluster((item,), (ingress_class,), services, {}, lambda *_: ())
     ).faults:
-        if problem.reason in _REASONS:
-            yield "metadata.annotations" if problem.reason in _REASONS[:2] else "spec", problem.message
+        if problem.reason in _REASONS and not problem.message.endswith("does not exist"):
+            yield "metadata.annotations" if problem.reason in _ANNOTATION_REASONS else "spec", problem.message

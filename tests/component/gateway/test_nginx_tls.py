@@ -2,68 +2,25 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import datetime
 import ssl
 from urllib.parse import unquote
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.gateway import ingress_classes, ingress_selection
-from control_plane.lib.tls import certificates
 from tests.component.gateway.objects import ingress
-from tests.support.gateways import create_ca, tls_secret
-
-OURS, THEIRS = create_ca("ours"), create_ca("theirs")
-NOW, DAY = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
-
-
-def issue_certificate(name, issuer, algorithm="ecdsa-p256", **subject):
-    return certificates.issue_key_pair(
-        certificates.Subject(common_name=name, **subject), issuer, algorithm, DAY, NOW
-    )
-
-
-def ca_secret(ca, revoked=None):
-    data = {"ca.crt": ca.pair.certificate}
-    if revoked:
-        key = serialization.load_pem_private_key(ca.pair.key, None)
-        serial = x509.load_pem_x509_certificate(revoked.certificate).serial_number
-        entry = x509.RevokedCertificateBuilder(serial, NOW - DAY).build()
-        issuer = x509.load_pem_x509_certificate(ca.pair.certificate).subject
-        builder = x509.CertificateRevocationListBuilder(issuer, NOW - DAY, NOW + DAY, [], [entry])
-        crl = builder.sign(key, hashes.SHA256())
-        # The same CA, without the key usage that forbids signing CRLs.
-        unrestricted = x509.CertificateBuilder(issuer, issuer, key.public_key(), 1, NOW - DAY, NOW + DAY)
-        unrestricted = unrestricted.add_extension(x509.BasicConstraints(True, None), critical=True)
-        data["ca.crt"] = unrestricted.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
-        data["ca.crl"] = crl.public_bytes(serialization.Encoding.PEM)
-    return {"data": {key: base64.b64encode(value).decode() for key, value in data.items()}}
-
-
-def client_tls_context(directory, pair=None):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    if pair:
-        (directory / "client.pem").write_bytes(pair.certificate + pair.key)
-        context.load_cert_chain(directory / "client.pem")
-    return context
-
-
-def request_outcome(proxy, host, context, **headers):
-    try:
-        return proxy.pod("/", host, port=443, context=context, **headers)
-    except (ssl.SSLError, ConnectionError):
-        return "no handshake"
-
-
-def with_tls(item, secret_name, *hosts):
-    item["spec"]["tls"] = [{"hosts": list(hosts), "secretName": secret_name}]
-    return item
+from tests.component.gateway.tls import (
+    OURS,
+    THEIRS,
+    ca_secret,
+    client_tls_context,
+    issue_certificate,
+    request_outcome,
+    with_tls,
+)
+from tests.support.gateways import tls_secret
 
 
 def test_auth_tls_accepts_only_client_certificates_from_ca_of_that_host(proxy, tmp_path):
@@ -166,7 +123,7 @@ def test_ssl_passthrough_forwards_tls_to_pod_unless_access_is_restricted(proxy, 
     assert request_outcome(proxy, "plain.example", client_tls_context(tmp_path)) == "a"
     headers = proxy.pods["a"].received_requests[-1].headers
     assert (headers["x-forwarded-for"], headers["x-forwarded-scheme"]) == (["127.0.0.1"], ["https"])
-    assert [error.reason for error in plan.faults] == ["UnsupportedAnnotation"]
+    assert [error.reason for error in plan.faults] == ["UnsupportedProtection"]
 
 
 def test_auth_tls_secret_of_another_namespace_works_only_if_the_administrator_lists_it(proxy, tmp_path):

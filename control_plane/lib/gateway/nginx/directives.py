@@ -26,7 +26,7 @@ from control_plane.lib.gateway.nginx.options import Affinity, Canary, ClientTls,
 from control_plane.lib.gateway.nginx.output import Output
 from control_plane.lib.gateway.nginx.values import to_haproxy_log_format
 
-_ACME = "/.well-known/acme-challenge"
+ACME_PATH = "/.well-known/acme-challenge"
 
 
 class HostOptions(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ def backend_for_location(base: Backend, location: Location, output: Output, cana
     Raises: ValueError if access cannot be restricted as the options demand.
     """
     options, host_options = location.options, location.host_options
-    if location.path.startswith(_ACME):
+    if location.path.startswith(ACME_PATH):
         public_access = msgspec.structs.replace(options.access, basic=None, external=None)
         options = msgspec.structs.replace(
             options, access=public_access, ssl_redirect=False, force_ssl_redirect=False
@@ -96,7 +96,7 @@ def path_variant(options: Options, path: str) -> tuple[str, bool, bool]:
     needs_path = "$" in f"{options.rewrite}{options.forwarded_prefix}{options.redirect}" or (
         options.affinity and not options.affinity.path
     )
-    return path if needs_path else "", path.startswith(_ACME), options.rewrite == path
+    return path if needs_path else "", path.startswith(ACME_PATH), options.rewrite == path
 
 
 def redirect_backend(code: int, location: str) -> Backend:

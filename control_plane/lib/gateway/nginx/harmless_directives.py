@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from control_plane.lib.gateway.annotations import has_cookie_flags
+
 #: Directives that describe what HAProxy does anyway, or tune NGINX's internals, by the pattern for their
 #: arguments.
 _BUILT_IN_NAMES = {
@@ -72,5 +74,15 @@ def is_built_in(name: str, arguments: Sequence[str]) -> bool:
 
 
 def is_unimplemented(name: str) -> bool:
-    """Return whether a directive can be left out with a warning."""
+    """Return whether a directive can be left out with a warning, unless it ``is_protection``."""
     return len(name) <= 40 and _UNIMPLEMENTED.fullmatch(name) is not None
+
+
+def is_protection(name: str, arguments: Sequence[str]) -> bool:
+    """Return whether an unimplemented directive limits rates, or hardens TLS or cookies."""
+    text = " ".join(arguments)
+    if name in ("limit_rate", "proxy_limit_rate"):
+        return text != "0"
+    if name.startswith("proxy_cookie_"):
+        return has_cookie_flags(text)
+    return name.endswith(("ssl_ciphers", "ssl_protocols")) or (name, text) == ("ssl_session_tickets", "off")

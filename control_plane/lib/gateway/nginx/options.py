@@ -52,7 +52,7 @@ _BUILT_IN: dict[str, Callable[[str], object]] = {
     "proxy-http-version": choice_parser("1.1"),
     "proxy-max-temp-file-size": values.parse_size,
     "proxy-request-buffering": choice_parser("on", "off"),
-    "proxy-ssl-verify": choice_parser("off"),
+    "ssl-prefer-server-ciphers": choice_parser("true"),
 }
 
 
@@ -102,6 +102,19 @@ class ClientTls(msgspec.Struct, frozen=True):
     subject: str
     error_page: str
     passes_certificate: bool
+    depth: int | None = None
+    """The most intermediate CAs that a chain may have."""
+
+
+class BackendTls(msgspec.Struct, frozen=True):
+    """The ``proxy-ssl-`` annotations. ``secret`` has the CA, and optionally a client certificate."""
+
+    secret: str = ""
+    verifies: bool = False
+    depth: int | None = None
+    name: str = ""
+    ciphers: str = ""
+    versions: tuple[str, ...] = ()
 
 
 def secret_key(reference: str, namespace: str) -> ObjectKey:
@@ -173,6 +186,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     snippet: snippets.Snippet = snippets.EMPTY
     host_snippet: snippets.Snippet = snippets.EMPTY
     client_tls: ClientTls | None = None
+    backend_tls: BackendTls | None = None
     error_codes: tuple[int, ...] = ()
     default_backend: str = ""
     location_rewrite: tuple[str, str] | None = None
@@ -185,6 +199,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         return bool(
             self.access or self.rate_limits or self.snippet.restricts_access or self.restricts_host_access
         )
+
+    @property
+    def needs_backend_tls(self) -> bool:
+        """Whether an unencrypted connection to the backend would break what the annotations ask for."""
+        tls = self.backend_tls
+        return bool(tls and (tls.verifies or tls.ciphers or tls.versions))
 
     @property
     def path_captures(self) -> list[str]:
@@ -271,6 +291,7 @@ def _parse_annotations_cached(
         snippet=snippet,
         host_snippet=host_snippet,
         client_tls=_read_client_tls(read_annotation, namespace),
+        backend_tls=_read_backend_tls(read_annotation, namespace),
         error_codes=read_annotation("custom-http-errors", _parse_error_codes, ()),
         default_backend=read_annotation("default-backend", _PARSE_OBJECT_NAME, ""),
         location_rewrite=_read_proxy_redirect(read_annotation),
@@ -304,6 +325,13 @@ def client_ca_secret_name(annotations: Mapping[str, str], namespace: str) -> str
     return client.secret if client else ""
 
 
+def backend_secret_name(annotations: Mapping[str, str], namespace: str) -> str:
+    """Return the name of the Secret for TLS to the backends, if there is one."""
+    if f"{PREFIX}proxy-ssl-secret" not in annotations:
+        return ""
+    return _read_secret_name(_AnnotationReader(annotations), "proxy-ssl-secret", namespace)
+
+
 def _read_secret_name(read_annotation: _AnnotationReader, annotation: str, namespace: str) -> str:
     return read_annotation(
         annotation, lambda value: _PARSE_OBJECT_NAME(value.removeprefix(f"{namespace}/")), ""
@@ -335,17 +363,28 @@ def _read_client_tls(read_annotation: _AnnotationReader, namespace: str) -> Clie
     if not secret:
         return None
     mode = read_annotation("auth-tls-verify-client", choice_parser("on", "off", "optional"), "on")
-    read_annotation(
-        "auth-tls-verify-depth", _PARSE_COUNT, 1
-    )  # HAProxy accepts a chain of any length to the CA.
     client = ClientTls(
         secret,
         mode == "on",
         read_annotation("auth-tls-match-cn", paths.validate_pattern, ""),
         read_annotation("auth-tls-error-page", values.parse_host_template, ""),
         read_annotation("auth-tls-pass-certificate-to-upstream", parse_boolean, False),
+        read_annotation("auth-tls-verify-depth", _PARSE_COUNT, None),
     )
     return client if mode != "off" or client.subject else None
+
+
+def _read_backend_tls(read_annotation: _AnnotationReader, namespace: str) -> BackendTls | None:
+    read_annotation("proxy-ssl-server-name", choice_parser("on", "off"), "")  # The name is always sent.
+    tls = BackendTls(
+        _read_secret_name(read_annotation, "proxy-ssl-secret", namespace),
+        read_annotation("proxy-ssl-verify", choice_parser("on", "off"), "off") == "on",
+        read_annotation("proxy-ssl-verify-depth", _PARSE_COUNT, None),
+        read_annotation("proxy-ssl-name", values.parse_domain, "").lower(),
+        read_annotation("proxy-ssl-ciphers", values.parse_ciphers, ""),
+        read_annotation("proxy-ssl-protocols", values.parse_tls_versions, ()),
+    )
+    return tls if tls.secret or tls.verifies or tls.name or tls.ciphers or tls.versions else None
 
 
 def _parse_error_codes(value: str) -> tuple[int, ...]:

@@ -74,10 +74,12 @@ class Snippet(msgspec.Struct, frozen=True):
     assigned_variables: frozenset[str] = frozenset()
     ignored: tuple[str, ...] = ()
     """The directives that are left out although they have an effect in NGINX."""
+    unmet: tuple[str, ...] = ()
+    """The directives that ask for a protection which the gateway does not have."""
 
     @property
     def restricts_access(self) -> bool:
-        return bool(self.sources or self.steps or self.methods)
+        return bool(self.sources or self.steps or self.methods or self.unmet)
 
     @property
     def changes_route(self) -> bool:
@@ -129,6 +131,7 @@ class _SnippetReader:
         self._body_size = 0
         self._empty_variables: set[str] = set()
         self._ignored: list[str] = []
+        self._unmet: list[str] = []
         self._open_blocks: list[str] = []
         self._has_open_rewrite = False
         """A server's rewrite has no flag, so NGINX would apply later steps to the new path."""
@@ -154,6 +157,7 @@ class _SnippetReader:
             if self._context == "auth"
             else snippet_variables.assigned_names(directives),
             tuple(dict.fromkeys(self._ignored)),
+            tuple(dict.fromkeys(self._unmet)),
         )
 
     def _check_request_headers(self, directives: Sequence[Directive]) -> None:
@@ -199,7 +203,9 @@ class _SnippetReader:
             and self._context != "auth"
             and harmless_directives.is_unimplemented(name)
         ):
-            self._ignored.append(name)
+            (self._unmet if harmless_directives.is_protection(name, arguments) else self._ignored).append(
+                name
+            )
         elif not is_supported:
             raise ValueError(f"`{' '.join((name, *arguments))[:60]}` is not supported")
 

@@ -6,6 +6,7 @@ import functools
 import ipaddress
 import re
 import socket
+import ssl
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,6 +22,7 @@ _URL = re.compile(
 _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _IPV4_CIDR = re.compile(rf"((?:{_OCTET}\.){{3}}{_OCTET})(?:/(3[0-2]|[12]?[0-9]))?")
 _IPV4_MAPPED = ipaddress.IPv6Network("::ffff:0:0/96")
+_TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
 _FRAMING_HEADERS = ("connection", "content-length", "host", "te", "transfer-encoding", "upgrade")
 
 
@@ -42,6 +44,7 @@ parse_token = pattern_parser(
 parse_domain = pattern_parser(re.compile(r"\.?[A-Za-z0-9][A-Za-z0-9.-]{0,252}", re.ASCII), "a domain")
 parse_cookie_path = pattern_parser(re.compile(r"/[\w/.~%@:+-]{0,255}", re.ASCII), "a path")
 _parse_word = pattern_parser(re.compile(r"[!-~]+", re.ASCII), "ASCII characters without spaces")
+_parse_cipher_list = pattern_parser(re.compile(r"[\w!+@=:.-]+", re.ASCII), "ciphers separated by colons")
 _parse_origin = pattern_parser(
     re.compile(r"\*|null|[a-z][a-z0-9+.-]{0,30}://(\*\.)?[\w.-]{1,253}(:\d{1,5})?", re.ASCII),
     "origins such as https://example.org",
@@ -71,6 +74,30 @@ def number_parser(minimum: int, maximum: int) -> Callable[[str], int]:
         return int(value)
 
     return parse
+
+
+def parse_ciphers(value: str) -> str:
+    """Check a cipher list of OpenSSL, which applies up to TLS 1.2."""
+    if not _has_ciphers(_parse_cipher_list(value)):
+        raise ValueError("it names no cipher that OpenSSL knows")
+    return value
+
+
+@functools.lru_cache(maxsize=64)
+def _has_ciphers(value: str) -> bool:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers(value)
+    except ssl.SSLError:
+        return False
+    return True
+
+
+def parse_tls_versions(value: str) -> tuple[str, ...]:
+    """Return those of the listed versions that the gateway offers, the oldest first."""
+    listed = set(map(choice_parser("SSLv2", "SSLv3", "TLSv1", "TLSv1.1", *_TLS_VERSIONS), value.split()))
+    if listed.isdisjoint(_TLS_VERSIONS):
+        raise ValueError(f"expected one of {' and '.join(_TLS_VERSIONS)}")
+    return tuple(version for version in _TLS_VERSIONS if version in listed)
 
 
 def parse_size(value: str) -> int:

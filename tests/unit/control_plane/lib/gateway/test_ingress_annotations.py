@@ -78,7 +78,10 @@ def test_unsupported_access_restriction_annotation_fails_closed(annotation: str)
         pytest.param("ingress.kubernetes.io/whitelist-source-range=0.0.0.0/0,::/0", id="cert-manager-solver"),
         "traefik.ingress.kubernetes.io/router.entrypoints=web, websecure",
         "alb.ingress.kubernetes.io/scheme=internet-facing",
-        "alb.ingress.kubernetes.io/ssl-policy=ELBSecurityPolicy-TLS13-1-2-2021-06",
+        f"{NGINX}/limit-rate=0",
+        f"{NGINX}/limit-burst-multiplier=3",
+        f"{NGINX}/proxy-cookie-path=/old /new",
+        "alb.ingress.kubernetes.io/backend-protocol=HTTP",
         "konghq.com/strip-path=true",
     ],
 )
@@ -89,6 +92,40 @@ def test_unsupported_ingress_controller_annotations_get_event(annotation: str) -
     assert [(problem.reason, key in problem.message) for problem in plan.faults] == [
         ("UnsupportedAnnotation", True)
     ]
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        f"{NGINX}/limit-rps=10r/s",
+        f"{NGINX}/limit-rate=100",
+        f"{NGINX}/global-rate-limit=100",
+        f"{NGINX}/ssl-ciphers=ECDHE+AESGCM",
+        f"{NGINX}/force-ssl-redirect=yes",
+        f"{NGINX}/ssl-passthrough=yes",
+        f"{NGINX}/proxy-ssl-verify=true",
+        f"{NGINX}/proxy-ssl-secret=other/ca",
+        f"{NGINX}/proxy-ssl-protocols=TLSv1.1",
+        f"{NGINX}/proxy-ssl-ciphers=NONSENSE",
+        f"{NGINX}/proxy-ssl-ciphers=HIGH verify none",
+        f"{NGINX}/proxy-cookie-path=/ /;Secure",
+        f"{NGINX}/server-snippet=ssl_ciphers HIGH;",
+        f"{NGINX}/server-snippet=ssl_session_tickets off;",
+        f"{NGINX}/configuration-snippet=proxy_ssl_protocols TLSv1.3;",
+        f"{NGINX}/configuration-snippet=limit_rate 1k;",
+        f"{NGINX}/configuration-snippet=proxy_cookie_flags ~ secure;",
+        "alb.ingress.kubernetes.io/ssl-policy=ELBSecurityPolicy-TLS13-1-2-2021-06",
+        "haproxy.org/rate-limit-requests=10",
+        "haproxy.org/server-ca=default/ca",
+        "nginx.org/hsts=true",
+        "projectcontour.io/tls-minimum-protocol-version=1.3",
+    ],
+)
+def test_protection_that_the_gateway_cannot_provide_closes_the_ingress(annotation: str) -> None:
+    key, _, value = annotation.partition("=")
+    plan = plan_ingresses(make_ingress("one", SPEC, **{key: value}))
+    assert routes_by_host(plan) == {"h.example": ["/ _forbidden"]}
+    assert [problem.reason for problem in plan.faults] == ["UnsupportedProtection"]
 
 
 @pytest.mark.parametrize("directive", ["ssl_verify_client", "auth_basic", "auth_request", "ssl_ocsp"])

@@ -133,7 +133,7 @@ def _secret(key_of: certificates.Pair | None = None) -> Object:
     return {"data": {name: base64.b64encode(part).decode() for name, part in parts.items()}}
 
 
-def test_host_is_served_over_tls_only_with_valid_certificate() -> None:
+def test_host_redirects_to_https_even_without_a_valid_certificate() -> None:
     spec = {
         "tls": [{"hosts": ["h.example"], "secretName": "s"}],
         "rules": [ingress_rule("h.example", ingress_path("a"))],
@@ -146,7 +146,7 @@ def test_host_is_served_over_tls_only_with_valid_certificate() -> None:
     other_pair = certificates.create_ca("other", "ecdsa-p256", lifetime, now).pair
     broken = plan_ingresses(make_ingress("one", spec), secrets={key: _secret(other_pair)})
     assert [problem.reason for problem in broken.faults] == ["InvalidCertificate"]
-    assert not broken.certificates and not broken.sites[0].secure
+    assert not broken.certificates and broken.sites[0].secure
     valid = plan_ingresses(make_ingress("one", spec), secrets={key: _secret()})
     assert [certificate.hosts for certificate in valid.certificates] == [("h.example",)] and valid.sites[
         0
