@@ -90,7 +90,14 @@ SECTIONS = (
     Section("Volumes on the nodes' disks", keys=("node_storage", "volume_tools")),
     Section(
         "Security and certificates",
-        keys=("hardening", "deny_external_ips", "clean_up_legacy_tokens", "encryption_at_rest", "pki"),
+        keys=(
+            "hardening",
+            "deny_external_ips",
+            "allowed_external_ips",
+            "clean_up_legacy_tokens",
+            "encryption_at_rest",
+            "pki",
+        ),
     ),
     Section("Backups", keys=("backup",)),
     Section("Logs", keys=("logs",)),

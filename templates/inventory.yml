@@ -39,10 +39,6 @@ all:
       gateway:
         enabled: true
         node_selector: {gateway: enabled}
-        exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
-        restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace
-      deny_external_ips: true       # a Service's externalIPs can intercept traffic
-      clean_up_legacy_tokens: true  # deletes service account tokens from before 1.24 that are not used
 
       # These networks must not overlap with the machines' network, and changing them later restarts pods.
       # pod_cidr: 10.244.0.0/16

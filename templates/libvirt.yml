@@ -40,12 +40,3 @@ all:
       # Download supported releases of etcd, containerd, runc and the CNI plugins.
       software:
         source: upstream            # or distribution, whose packages may be past end of life
-
-      # Reject the externalIPs of Services, which can intercept traffic, and delete unused legacy tokens.
-      deny_external_ips: true
-      clean_up_legacy_tokens: true
-
-      # These apply once you add `enabled: true`, which serves Ingresses and Gateways.
-      gateway:
-        exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
-        restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace

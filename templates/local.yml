@@ -32,12 +32,6 @@ all:
       gateway:
         enabled: true
         node_selector: {gateway: enabled}
-        exclusive_hosts: true       # a host name belongs to the namespace that claimed it first
-        restrict_auth_urls: true    # an auth-url reaches only the Services of its own namespace
 
       # Serve Services of type LoadBalancer on the node's own address. The host firewall does not filter their ports.
       metal_load_balancer: {node_addresses: true}
-
-      # Reject the externalIPs of Services, which can intercept traffic, and delete unused legacy tokens.
-      deny_external_ips: true
-      clean_up_legacy_tokens: true

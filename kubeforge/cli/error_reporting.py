@@ -119,7 +119,8 @@ def _print_error(error: errors.KubeforgeError) -> None:
     for line in error.message.splitlines():
         stderr.print(f"error: {line}", markup=False, soft_wrap=True, style="red")
     for line in error.hint.splitlines():
-        stderr.print(f"hint: {line}", markup=False, soft_wrap=True)
+        # Indented lines are there to be copied.
+        stderr.print(line if line.startswith(" ") else f"hint: {line}", markup=False, soft_wrap=True)
 
 
 def _write_traceback() -> Path:

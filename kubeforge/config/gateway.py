@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 
 from control_plane.lib.gateway import hosts, ingress_classes, trusted_proxies
+from kubeforge.config import external_ips
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _PROXY_LISTS = ("trusted_proxies", "proxy_protocol_sources")
@@ -44,16 +45,20 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     default_certificate: str = ""
     """The TLS Secret, as `namespace/name`, for hosts without a certificate."""
     external_names: bool | None = None
-    """Whether backends can be [ExternalName Services](ingress-nginx.md#externalname-services). If unset, only
-    those of the classes `nginx` and `gateway.classes` can."""
+    """With `true`, backends can be [ExternalName Services](ingress-nginx.md#externalname-services) with any
+    target, including the Services of other namespaces."""
+    external_name_hosts: tuple[str, ...] = ()
+    """The host names and wildcards that ExternalName Services can have as their target without that."""
     shared_client_cas: tuple[str, ...] = ()
     """The Secrets, as `namespace/name`, that `auth-tls-secret` can name from any namespace."""
-    exclusive_hosts: bool = False
+    exclusive_hosts: bool = True
     """A host name [belongs to the namespace](gateway-tenants.md#host-ownership) that claimed it first."""
+    host_namespaces: dict[str, tuple[str, ...]] = {}
+    """The namespaces that share a host name or a wildcard, such as `{api.example.com: [shop, blog]}`."""
     shared_hosts: tuple[str, ...] = ()
     """The host names that every namespace can use nevertheless. `*.example.com` shares all names below that
     domain."""
-    restrict_auth_urls: bool = False
+    restrict_auth_urls: bool = True
     """An [`auth-url`](ingress-nginx.md#authentication) can only name a Service of its own namespace, or one
     of `gateway.auth_url_hosts`."""
     auth_url_hosts: tuple[str, ...] = ()
@@ -72,16 +77,22 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def class_annotations(self) -> dict[str, str]:
         """The IngressClass annotations from which the gateways read these settings."""
         names = dict.fromkeys((*(["nginx"] if self.nginx_class else ()), *self.classes))
+        allows_external_names = self.external_names or (None if self.external_name_hosts else False)
         annotations = {
             "kubeforge.io/also-serves": ",".join(names),
             "kubeforge.io/default-certificate": self.default_certificate,
-            "kubeforge.io/external-names": {True: "true", False: "false", None: ""}[self.external_names],
+            "kubeforge.io/external-names": {True: "true", False: "false", None: ""}[allows_external_names],
+            ingress_classes.EXTERNAL_NAME_HOSTS: ",".join(self.external_name_hosts),
             "kubeforge.io/shared-client-cas": ",".join(self.shared_client_cas),
             ingress_classes.PORTS: "" if self.ports == PORTS else f"{self.http_port},{self.https_port}",
             ingress_classes.EXCLUSIVE_HOSTS: "true" if self.exclusive_hosts else "",
-            ingress_classes.SHARED_HOSTS: ",".join(self.shared_hosts),
+            ingress_classes.SHARED_HOSTS: ",".join((*self.shared_hosts, *self.host_namespaces)),
+            ingress_classes.HOST_NAMESPACES: ",".join(
+                f"{host}={'+'.join(names)}" for host, names in self.host_namespaces.items()
+            ),
             ingress_classes.RESTRICT_AUTH_URLS: "true" if self.restrict_auth_urls else "",
             ingress_classes.AUTH_URL_HOSTS: ",".join(self.auth_url_hosts),
+            ingress_classes.PROTECTIONS_CHECKED: "true",
         }
         return {key: value for key, value in annotations.items() if value}
 
@@ -99,6 +110,7 @@ def validate_settings(
         "classes",
         "default_certificate",
         "external_names",
+        "external_name_hosts",
         "shared_client_cas",
         *_PROXY_LISTS,
     ):
@@ -116,17 +128,34 @@ def validate_settings(
     for name in settings.shared_client_cas:
         if not _is_secret_name(name):
             yield "shared_client_cas", f"{name!r} is not a Secret as namespace/name, such as pki/client-ca"
-    for name, switch in (("shared_hosts", "exclusive_hosts"), ("auth_url_hosts", "restrict_auth_urls")):
-        if getattr(settings, name) and not getattr(settings, switch):
-            yield name, f"requires gateway.{switch}: true; set that, or remove this"
-        for host in getattr(settings, name):
-            if not hosts.is_valid_hostname(host):
-                yield name, f"{host!r} is not a host name; write one such as a.example.com or *.example.com"
+    yield from _exception_problems(settings)
     for name in _PROXY_LISTS:
         direct_clients = clients if clients and name == "proxy_protocol_sources" else {}
         for text in getattr(settings, name):
             if problem := _proxy_range_problem(text, direct_clients):
                 yield name, problem
+
+
+def _exception_problems(settings: GatewaySettings) -> Iterator[tuple[str, str]]:
+    for name, switch, value in (
+        ("host_namespaces", "exclusive_hosts", True),
+        ("shared_hosts", "exclusive_hosts", True),
+        ("auth_url_hosts", "restrict_auth_urls", True),
+        ("external_name_hosts", "external_names", False),
+    ):
+        if getattr(settings, name) and bool(getattr(settings, switch)) != value:
+            yield name, f"requires gateway.{switch}: {str(value).lower()}; set that, or remove this"
+        for host in getattr(settings, name):
+            if not hosts.is_valid_hostname(host):
+                yield name, f"{host!r} is not a host name; write one such as a.example.com or *.example.com"
+    for host, namespaces in settings.host_namespaces.items():
+        if not namespaces or not all(map(external_ips.NAMESPACE.fullmatch, namespaces)):
+            yield "host_namespaces", f"{host} needs a list of namespaces, such as [shop, blog]"
+        if hosts.is_listed(host, frozenset(settings.shared_hosts)):
+            yield (
+                "host_namespaces",
+                f"gateway.shared_hosts opens {host} to all namespaces; remove one of them",
+            )
 
 
 def _is_secret_name(text: str) -> bool:

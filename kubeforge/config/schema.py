@@ -123,9 +123,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
     """The [hardening profile](hardening.md#hardening-profiles): `none`, `standard`, `baseline` or
     `restricted`. Defaults to `standard`."""
-    deny_external_ips: bool = False
+    deny_external_ips: bool = True
     """Rejects new [`externalIPs`](hardening.md#external-ips) of Services."""
-    clean_up_legacy_tokens: bool = False
+    allowed_external_ips: dict[str, tuple[str, ...]] = {}
+    """The `externalIPs` that each namespace can use nevertheless, such as `{shop: [192.0.2.80]}`."""
+    clean_up_legacy_tokens: bool = True
     """Invalidates and then deletes unused [legacy service account
     tokens](hardening.md#legacy-service-account-tokens)."""
     encryption_at_rest: Literal["", "none", "aescbc", "secretbox"] = ""
@@ -167,6 +169,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Scheduler plugins and profiles."""
     log_verbosity: Annotated[int, msgspec.Meta(ge=0, le=10)] = 2
     """The log level, as with klog's `-v`."""
+
+    @property
+    def denies_all_external_ips(self) -> bool:
+        """Whether the API servers get the admission plugin DenyServiceExternalIPs."""
+        return self.deny_external_ips and not any(self.allowed_external_ips.values())
 
     @property
     def is_hosted(self) -> bool:

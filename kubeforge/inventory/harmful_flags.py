@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from kubeforge.config import kubelets
+from kubeforge.config import external_ips, kubelets
 from kubeforge.inventory import model, source_locations
 
 _MIB = 2**20
@@ -47,9 +47,15 @@ def flag_errors(inventory: model.Inventory) -> Iterator[tuple[source_locations.K
                 text = f"each machine needs its own value, but this sets the same for all {count}; remove it"
                 yield (*base_keys, component, flag), text
     disabled = flags.get("kube-apiserver", {}).get("disable-admission-plugins", "")
-    if inventory.settings.deny_external_ips and "DenyServiceExternalIPs" in disabled:
-        text = "disables DenyServiceExternalIPs, which deny_external_ips enables; remove one of them"
+    if inventory.settings.denies_all_external_ips and "DenyServiceExternalIPs" in disabled:
+        text = "disables DenyServiceExternalIPs, which deny_external_ips enables; use allowed_external_ips"
         yield (*base_keys, "kube-apiserver", "disable-admission-plugins"), text
+    for problem in external_ips.problems(
+        inventory.settings.allowed_external_ips,
+        is_denied=inventory.settings.deny_external_ips,
+        plugins=flags.get("kube-apiserver", {}).get("enable-admission-plugins", ""),
+    ):
+        yield (*source_locations.SETTINGS, "allowed_external_ips"), problem
     for flag in ("eviction-hard", "eviction-soft"):
         for threshold in re.findall(r"<([^,]+)", flags.get("kubelet", {}).get(flag, "")):
             if problem := kubelets.eviction_threshold_error(threshold):

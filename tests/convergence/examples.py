@@ -59,10 +59,10 @@ FEATURES = {
     "default-deny-firewall": Feature(),
     "second-load-balancer": Feature({"api.vip_interface": "eth0"}),
     "unmanaged-firewall": Feature({"manage_firewall": False}),
-    "restricted": Feature(
-        {"hardening": "restricted", "deny_external_ips": True, "clean_up_legacy_tokens": True}
+    "restricted": Feature({"hardening": "restricted", "allowed_external_ips": {"default": ["192.0.2.80"]}}),
+    "not-hardened": Feature(
+        {"hardening": "none", "encryption_at_rest": "aescbc", "clean_up_legacy_tokens": False}
     ),
-    "not-hardened": Feature({"hardening": "none", "encryption_at_rest": "aescbc"}),
     "vxlan": Feature({"network.mode": "vxlan", "network.mtu": 1400, "network.vxlan_port": 4790}),
     "iptables": Feature({"proxy_mode": "iptables", "proxy_config": {"conntrack": {"min": 262144}}}),
     "bgp": Feature(
@@ -91,14 +91,13 @@ FEATURES = {
             "gateway.nginx_class": True,
             "gateway.classes": ["internal"],
             "gateway.default_certificate": "default/fallback",
-            "gateway.external_names": True,
+            "gateway.external_name_hosts": ["files.example"],
             "gateway.access_log": False,
             "gateway.trusted_proxies": ["203.0.113.0/24"],
             "gateway.proxy_protocol_sources": ["203.0.113.10"],
             "gateway.shared_client_cas": ["default/client-ca"],
-            "gateway.exclusive_hosts": True,
+            "gateway.host_namespaces": {"api.example": ["blog", "shop"]},
             "gateway.shared_hosts": ["*.shared.example"],
-            "gateway.restrict_auth_urls": True,
             "gateway.auth_url_hosts": ["sso.example"],
         },
         worker={"kubeforge_node_labels": {"example.com/rack": "a"}},
@@ -246,6 +245,10 @@ EXEMPT = {
     "kube_proxy": "Without a replacement, the workload's Service stops working.",
     "dns.provider": "It needs CoreDNS; tests/e2e/test_migrated_settings.py switches to it and back.",
     "metal_load_balancer.node_addresses": "It excludes pools; tests/e2e/test_single_machine.py has it.",
+    "deny_external_ips": "It excludes its exceptions; tests/e2e/test_tenant_settings.py has it.",
+    "gateway.exclusive_hosts": "It excludes its exceptions; tests/e2e/test_tenant_settings.py has it.",
+    "gateway.restrict_auth_urls": "It excludes its exceptions; tests/e2e/test_tenant_settings.py has it.",
+    "gateway.external_names": "It excludes gateway.external_name_hosts, and is an annotation like that.",
     "gateway.http_port": "The workload's Ingress is reached on the standard ports.",
     "gateway.https_port": "The workload's Ingress is reached on the standard ports.",
     "dns.image": "It applies only to CoreDNS.",

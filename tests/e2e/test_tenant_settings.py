@@ -27,7 +27,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         created.down()
 
 
-def configure(cluster: Cluster, *, is_on: bool) -> None:
+def write_settings(cluster: Cluster, *, is_on: bool) -> None:
     inventory = yaml.safe_load(cluster.inventory.read_text())
     inventory["all"]["vars"]["kubeforge"] |= {
         "gateway": {"enabled": True, "exclusive_hosts": is_on, "restrict_auth_urls": is_on},
@@ -35,6 +35,10 @@ def configure(cluster: Cluster, *, is_on: bool) -> None:
         "clean_up_legacy_tokens": is_on,
     }
     cluster.inventory.write_text(yaml.safe_dump(inventory))
+
+
+def configure(cluster: Cluster, *, is_on: bool) -> None:
+    write_settings(cluster, is_on=is_on)
     cluster.up()
 
 
@@ -72,7 +76,6 @@ def expect(cluster: Cluster, *, is_on: bool) -> None:
     text = json.dumps(service("new", externalIPs=["192.0.2.81"]))
     result = cluster.try_kubectl("create", "--dry-run=server", "-f", "-", text=text)
     assert ("Use of external IPs is denied" in result.stderr) == is_on, result.stderr
-    cluster.kubectl("label", "--overwrite", "service", "outside", f"denied={is_on}")
     unit = cluster.on("node1", "cat", "/etc/systemd/system/kube-controller-manager.service")
     assert ("-legacy-serviceaccount-token-cleaner-controller" in unit) != is_on
 
@@ -88,8 +91,19 @@ def test_tenant_settings_are_turned_on_and_off(cluster: Cluster) -> None:
     # This namespace has no Service, so its paths return 503.
     intruder = ingress("intruder", "shop.example")
     intruder["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact"
-    cluster.apply(intruder, ingress("auth", "foreign-auth.example", auth_url=auth_url), namespace="other")
+    intruders = (intruder, ingress("auth", "foreign-auth.example", auth_url=auth_url))
+    cluster.apply(*intruders, namespace="other")
     expect(cluster, is_on=False)
-    for is_on in (True, False):
-        configure(cluster, is_on=is_on)
-        expect(cluster, is_on=is_on)
+
+    write_settings(cluster, is_on=True)
+    refusal = cluster.kubeforge("up", seconds=600, expect=3).stderr
+    assert all(name in refusal for name in ("host_namespaces", "auth_url_hosts", "allowed_external_ips"))
+    cluster.kubectl("-n", "other", "delete", "ingresses", "--all")
+    cluster.kubectl("-n", "default", "delete", "service", "outside")
+    cluster.up()
+    cluster.apply(*intruders, namespace="other")
+    expect(cluster, is_on=True)
+    cluster.up()  # A tenant cannot block it any more.
+
+    configure(cluster, is_on=False)
+    expect(cluster, is_on=False)

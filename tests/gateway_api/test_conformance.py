@@ -37,7 +37,8 @@ _SETTINGS: dict[str, Any] = {
     "datastore": "sqlite",
     "local": {"network": "10.90.101.0/24"},
     "metal_load_balancer": {"addresses": ["10.90.101.100-10.90.101.199"]},
-    "gateway": {"enabled": True},
+    # The suite's namespaces reuse each other's hostnames.
+    "gateway": {"enabled": True, "exclusive_hosts": False},
 }
 
 

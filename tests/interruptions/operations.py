@@ -21,6 +21,7 @@ SETTINGS = {
     "metrics_server": False,
     "monitoring": {"enabled": True},
     "encryption_at_rest": "secretbox",
+    "deny_external_ips": False,  # A workload has one.
 }
 
 

@@ -179,8 +179,6 @@ def _replace_packaged_components(result: Imported, product: Product, *, has_serv
     """Serve the classes of Traefik and local-path-provisioner, and do what ServiceLB does."""
     if result.get("gateway.enabled") and (product == "k3s" or result.get("gateway.classes")):
         result.settings["gateway"]["classes"] = ["traefik"]
-        if not result.get("gateway.nginx_class"):  # Traefik does not forward to ExternalName Services either.
-            result.settings["gateway"]["external_names"] = False
         result.unsupported["Traefik"] = (
             "the gateway serves Ingresses of the class traefik; for IngressRoutes and Middlewares, run "
             "Traefik as an add-on (docs/coming-from.md)"
@@ -264,9 +262,11 @@ def _import_server_options(sources: Sequence[Options], result: Imported) -> None
         backend = options["flannel-backend"]
         result.set_setting("network", dict(_BACKENDS.get(backend.read_scalar(only=_BACKENDS), {})), backend)
         provider = options["secrets-encryption-provider"].read_scalar(only=("aescbc", "secretbox"))
+        # Secrets are encrypted anyway, so only the choice of another provider is imported.
+        if options["secrets-encryption"].read_boolean() and provider == "aescbc":
+            set_nested_value(result.settings, "encryption_at_rest", provider)
         for key, setting, value in (
             ("cluster-init", "datastore", "etcd"),
-            ("secrets-encryption", "encryption_at_rest", provider or "aescbc"),
             ("disable-kube-proxy", "kube_proxy", False),
         ):
             if options[key].read_boolean():

@@ -81,7 +81,8 @@ def import_kubespray_variables(variables: TrackedValue) -> Imported:
     result.copy_scalar_setting("proxy_mode", variables["kube_proxy_mode"], only=PROXY_MODES)
     if variables["kube_encrypt_secret_data"].read_boolean():
         algorithm = variables["kube_encryption_algorithm"].read_scalar(only=("aescbc", "secretbox"))
-        set_nested_value(result.settings, "encryption_at_rest", algorithm or "secretbox")
+        if algorithm == "aescbc":  # Secrets are encrypted with secretbox anyway.
+            set_nested_value(result.settings, "encryption_at_rest", algorithm)
     for import_section in (
         _import_networks,
         _import_component_flags,

@@ -146,7 +146,7 @@ def _component_flags_for(inventory: model.Inventory) -> dict[str, dict[str, str]
         for component, flags in defaults.items()
     }
     api_flags, manager_flags = result["kube-apiserver"], result["kube-controller-manager"]
-    if settings.deny_external_ips:
+    if settings.denies_all_external_ips:
         plugins = (*api_flags["enable-admission-plugins"].split(","), "DenyServiceExternalIPs")
         api_flags["enable-admission-plugins"] = ",".join(dict.fromkeys(filter(None, plugins)))
     if not settings.clean_up_legacy_tokens and "legacy-service" not in manager_flags["controllers"]:

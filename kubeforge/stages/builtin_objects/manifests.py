@@ -140,6 +140,7 @@ def template_values(
         "csi": csi.cloud_driver(settings),
         "metrics_server": True,
         "pod_security": "baseline",
+        "allowed_external_ips": ["default/192.0.2.1"],
         # In a cloud, node-storage exists only if it was configured.
         "node_storage": has_storage or storage.enabled is not None,
         "encryption": True,
@@ -206,6 +207,11 @@ def template_values(
         "scrape_targets": scrape_targets.enabled_scrape_targets(inventory),
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
+        "allowed_external_ips": [
+            f"{namespace}/{address}"
+            for namespace, addresses in sorted(settings.allowed_external_ips.items())
+            for address in addresses
+        ],
         "optional": optional_features,
     }
 

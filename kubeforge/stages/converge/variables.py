@@ -203,7 +203,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_encryption_at_rest": state.encryption_config_file.exists(),
         "kubeforge_hardened": hardening.effective_hardening_level(settings, state) != "none",
         "kubeforge_strict_token_expiry": settings.hardening in ("baseline", "restricted"),
-        "kubeforge_deny_external_ips": settings.deny_external_ips,
+        "kubeforge_deny_external_ips": settings.denies_all_external_ips,
         "kubeforge_clean_up_legacy_tokens": settings.clean_up_legacy_tokens,
         "kubeforge_verify_kubelets": state.verify_kubelets_marker.exists(),
         "kubeforge_log_verbosity": settings.log_verbosity,

@@ -14,7 +14,7 @@ import msgspec
 import yaml
 
 from control_plane.api import meta, node_addresses, yaml_merges
-from kubeforge.config import families, schema, software, upstream
+from kubeforge.config import external_ips, families, schema, software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.inventory.importers.result import escape_templates
 from kubeforge.stages.software import version_skew
@@ -111,6 +111,9 @@ def assess_cluster(
         ),
         **converted_settings,
     }
+    if cluster.external_ips and external_ips.PLUGIN not in plugins:
+        settings["allowed_external_ips"] = cluster.external_ips
+        findings.notes.add("allowed_external_ips lists the externalIPs in use; Services can get no others")
     if upstream_path is not None:
         settings["upstream"] = _derive_upstream_settings(surveys, upstream_path, findings)
     if "pod_cidr" not in settings:

@@ -13,7 +13,7 @@ from control_plane.api import meta, resources, scheme, url_paths
 from control_plane.client import rest
 from control_plane.lib.tls import certificate_files
 from kubeforge import api_session, errors
-from kubeforge.config import families
+from kubeforge.config import external_ips, families
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.state import local as states
 from kubeforge.workflows.adoption import machines
@@ -36,6 +36,7 @@ class Objects(msgspec.Struct, frozen=True, kw_only=True):
     proxy: dict[str, Any] | None = None
     unserved: tuple[str, ...] = ()
     volumes: dict[str, str] = {}
+    external_ips: dict[str, list[str]] = {}
 
 
 def call_as_admin(state: states.ClusterState, work: Callable[[rest.Client], Awaitable[Result]]) -> Result:
@@ -122,6 +123,7 @@ async def _read_objects(api: rest.Client) -> Objects:
         proxy=await read_config_map_document("kube-proxy", "config.conf") if has_proxy else None,
         unserved=tuple([name for service in services async for name in _unserved_resources(api, service)]),
         volumes=volumes,
+        external_ips=external_ips.used_by([item async for item in _list_all(api, resources.SERVICES)]),
     )
 
 

@@ -43,6 +43,7 @@ def decide(wanted: Inventory, observed: Observed, request: Request) -> Plan:
         *_membership_refusals(observed, membership, request),
         *observed.software_refusals,
         *observed.node_refusals,
+        *_protection_refusals(observed),
     ]
     pending_upgrade = None
     control_plane = trust.of_control_plane(inventory, observed.facts).values()
@@ -228,6 +229,20 @@ def _membership_refusals(observed: Observed, membership: Membership, request: Re
         yield Refusal(errors.ConfigError(problems, hint="nothing was changed"), "empty_datastore")
 
 
+def _protection_refusals(observed: Observed) -> Iterator[Refusal]:
+    found = observed.protections
+    if found.problems:
+        lines = ["nothing was changed; these objects conflict with protections that come into force now"]
+        lines += found.remedies
+        if found.settings:
+            lines.append("delete the objects that you do not trust, and allow the others in the inventory:")
+            lines += [f"    {line}" for line in found.inventory_lines()]
+        yield Refusal(errors.ConfigError(found.problems, hint="\n".join(lines)))
+    if found.risks:
+        hint = f"nothing was changed; check these backends, and then run: kubeforge up {guard.FLAG}"
+        yield Refusal(errors.ConfigError(found.risks, hint=hint), "downtime")
+
+
 def _migration_refusals(observed: Observed, request: Request) -> Iterator[Refusal]:
     if not (steps := observed.migration):
         return
@@ -355,7 +370,7 @@ def _cluster_items(observed: Observed, membership: Membership) -> Iterator[Item]
                 "; if no quorum forms, the member with the newest data starts alone, and the others rejoin it"
             )
         yield Item(kind="other", text=text)
-    yield from (Item(kind="risk", text=text) for text in switch.risks)
+    yield from (Item(kind="risk", text=text) for text in (*switch.risks, *observed.protections.risks))
     yield from (
         Item(kind="other", text=text) for text in kubernetes_version.describe_steps(inventory, switch)
     )

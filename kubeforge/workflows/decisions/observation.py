@@ -20,6 +20,8 @@ from kubeforge.operations.effects.model import Disruption
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import lost_volumes, recognition, removal_plan
 from kubeforge.operations.migration import interface, kinds, record, schedule
+from kubeforge.operations.protections import survey
+from kubeforge.operations.protections.model import Findings
 from kubeforge.operations.upgrade import feature_removal, gateway_ports, software, upgrade
 from kubeforge.stages.addons import sources, webhook_cleanup
 from kubeforge.stages.addons import stage as addons
@@ -36,6 +38,8 @@ from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.workflows import limited_runs
 from kubeforge.workflows.decisions import consent, node_defaults
+
+_OPTIONAL_LOOK_SECONDS = 10.0
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,6 +94,7 @@ class Observed(msgspec.Struct, kw_only=True):
     has_pushed_images: bool = False
     starts_encrypting: bool = False
     has_unencrypted_secrets: bool = False
+    protections: Findings = msgspec.field(default_factory=Findings)
     warnings: list[str] = []
     migration_refusals: list[consent.Refusal] = []
     machine_refusals: list[consent.Refusal] = []
@@ -325,6 +330,22 @@ def _observe_node_defaults(observed: Observed, state: states.ClusterState, reque
         observed.pending.notes.append(f"the effect of the nodes' defaults was not checked: {error.message}")
 
 
+def _observe_protections(observed: Observed, state: states.ClusterState) -> None:
+    inventory = observed.inventory
+    if inventory.migration or inventory.is_held_back:
+        return
+    # After a request has failed, this run may be the API's repair.
+    is_optional = bool(observed.pending.notes)
+    with consent.collecting([] if is_optional else observed.software_refusals):
+        observed.protections = api_session.run(
+            state,
+            lambda api: survey.run(api, inventory.settings),
+            doing="checking Services and routes",
+            patience=api_session.Patience.BRIEF if is_optional else api_session.Patience.NORMAL,
+            timeout=_OPTIONAL_LOOK_SECONDS if is_optional else None,
+        )
+
+
 def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:
     if not assessment.is_installed(state):
         return
@@ -334,6 +355,7 @@ def _observe_objects(observed: Observed, state: states.ClusterState, request: Re
     # Otherwise, `up` would wait minutes for the API before it names a firewall.
     notes = " ".join(observed.pending.notes)
     observed.warnings += public_ports.explain_unreachable_api(observed.inventory, state, notes)
+    _observe_protections(observed, state)
     ports = gateway_ports.read_previous(observed.inventory, state)
     observed.inventory = msgspec.structs.replace(observed.inventory, previous_gateway_ports=ports)
     observed.webhooks = webhook_cleanup.find_stale_webhooks(request.addons, state)

@@ -11,7 +11,7 @@ kube_apiserver_encryption_at_rest: false
 kube_apiserver_shutdown_delay: 0s
 kube_apiserver_verify_kubelets: false
 kube_apiserver_shared_host: false
-kube_apiserver_deny_external_ips: false
+kube_apiserver_deny_external_ips: true
 kube_apiserver_tracing: {}
 kube_apiserver_hardened: false
 kube_apiserver_extends_tokens: true

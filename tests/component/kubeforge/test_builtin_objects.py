@@ -5,19 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
-import shutil
 import threading
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import msgspec
 import pytest
-import yaml
 
 from kubeforge import errors, resources
-from kubeforge.inventory import load, model
 from kubeforge.operations.membership import credentials
 from kubeforge.stages.builtin_objects import (
     admin_client,
@@ -29,95 +23,20 @@ from kubeforge.stages.builtin_objects import (
 )
 from kubeforge.stages.pki import bootstrap_tokens
 from kubeforge.state import local as states
-from tests.component.apiserver.running_server import Launcher, RunningServer
+from tests.component.kubeforge.builtin_cluster import Cluster
+from tests.component.kubeforge.builtin_cluster import cluster as cluster
 
 _RUNTIME = "/apis/node.k8s.io/v1/runtimeclasses/kata"
 _CLASS = "/apis/networking.k8s.io/v1/ingressclasses/kubeforge-nginx"
 _COREDNS = "/apis/apps/v1/namespaces/kube-system/deployments/coredns"
 _MAPS = "/api/v1/namespaces/kube-system/configmaps"
 _NODE = "/api/v1/nodes/w1"
-_BASE = {"node_storage": {"enabled": False}, "metrics_server": False, "dns": {"provider": "coredns"}}
 _KATA = {"path": "/usr/bin/kata"}
 _FULL = {
     "runtimes": {"kata": {**_KATA, "overhead": {"cpu": "250m"}, "node_selector": {"a": "1", "b": "2"}}},
     "gateway": {"enabled": True, "nginx_class": True, "default_certificate": "a/b", "external_names": True},
 }
 _REDUCED = {"runtimes": {"kata": _KATA}, "gateway": {"enabled": True, "nginx_class": True}}
-
-
-class Cluster:
-    """Runs the stage against an API server, each time from a new admin host."""
-
-    def __init__(self, server: RunningServer, directory: Path) -> None:
-        self.server, self.admin, self._directory = server, server.admin, directory
-        self._kubeconfig = server.kubeconfig()
-        self._numbers = itertools.count()
-
-    def admin_host(
-        self, settings: dict[str, Any], **worker: Any
-    ) -> tuple[model.Inventory, states.ClusterState]:
-        state = states.ClusterState(self._directory / f"admin-{next(self._numbers)}")
-        state.pki_dir.mkdir(parents=True)
-        shutil.copy(self._kubeconfig, state.super_admin_kubeconfig)
-        shutil.copy(self.server.authority.cafile, state.pki_dir / "ca.crt")
-        first = {"ansible_host": "192.0.2.11", "kubeforge_node_labels": {"a": "1", "b": "2"}}
-        groups = {
-            "control_plane": {"hosts": {"cp1": first}},
-            "workers": {"hosts": {"w1": {"ansible_host": "192.0.2.12", **worker}}},
-        }
-        path = state.root / "cluster.yml"
-        variables = {"kubeforge": _BASE | settings}
-        path.write_text(yaml.safe_dump({"all": {"vars": variables, "children": groups}}))
-        return load.load(path), state
-
-    def converge(self, settings: dict[str, Any], **worker: Any) -> dict[str, Any]:
-        """Run `up`, check that `plan` predicted it and is empty afterwards, and return the plan."""
-        planned = stage.plan_changes(*self.admin_host(settings, **worker))
-        changes = stage.run(*self.admin_host(settings, **worker), "", lambda *_: None)
-        assert {(one.action, one.name) for one in planned} == {(one.action, one.name) for one in changes}
-        assert stage.plan_changes(*self.admin_host(settings, **worker)) == ()
-        return {f"{change.action} {change.name}": change.patch for change in planned}
-
-    def get(self, path: str) -> Any:
-        response = self.admin.get(path)
-        assert response.status == 200, response.body
-        return response.json
-
-    def edit(self, path: str, patch: dict[str, Any]) -> None:
-        response = self.admin.merge_patch(f"{path}?fieldManager=someone", patch)
-        assert response.status == 200, response.body
-
-    def install_as_earlier_release(self, settings: dict[str, Any]) -> None:
-        """Write the objects with create and merge patches, as releases up to 0.4 do."""
-        inventory, state = self.admin_host(settings)
-        values = manifests.template_values(inventory, (state.pki_dir / "ca.crt").read_bytes(), "", "")
-
-        async def install() -> None:
-            async with admin_client.client(state) as api:
-                for obj in manifests.render(resources.path("templates/addons"), values):
-                    resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
-                    name, namespace = obj["metadata"]["name"], obj["metadata"].get("namespace", "")
-                    response = self.admin.get(resource.path(namespace, name))
-                    if response.status == 404:
-                        await api.create(resource, obj, namespace)
-                    elif patch := manifests.merge_patch(obj, response.json):
-                        await api.patch(resource, name, patch, namespace, field_manager="kubeforge")
-
-        asyncio.run(install())
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    directory = tmp_path_factory.mktemp("builtin")
-    launcher = Launcher(directory)
-    try:
-        instance = Cluster(launcher(), directory)
-        for name in ("cp1", "w1"):
-            node = {"metadata": {"name": name, "labels": {"theirs": "1"}}}
-            assert instance.admin.post("/api/v1/nodes", node).status == 201
-        yield instance
-    finally:
-        launcher.close()
 
 
 def test_removed_keys_leave_objects_of_an_earlier_release(cluster: Cluster) -> None:

@@ -11,8 +11,8 @@ import yaml
 
 from kubeforge.stages.preflight import facts, moved_data
 from kubeforge.workflows.decisions import consent, node_defaults
-from tests.component.kubeforge.test_builtin_objects import Cluster
-from tests.component.kubeforge.test_builtin_objects import cluster as cluster
+from tests.component.kubeforge.builtin_cluster import Cluster
+from tests.component.kubeforge.builtin_cluster import cluster as cluster
 
 _GIB = 2**30
 _PODS = "/api/v1/namespaces/default/pods"

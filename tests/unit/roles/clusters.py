@@ -140,7 +140,10 @@ def _cloud(provider, *features, rendered=("cp1",), **groups):
 
 
 _HA = {
-    "clean_up_legacy_tokens": True,
+    "deny_external_ips": False,
+    "gateway.exclusive_hosts": False,
+    "gateway.restrict_auth_urls": False,
+    "gateway.external_names": True,
     "api.vip": "192.0.2.9",
     "feature_gates": {"GenericWorkload": False},
     "scheduler.config": {"profiles": [{"schedulerName": "default-scheduler"}, {"schedulerName": "batch"}]},
@@ -194,7 +197,6 @@ _UPSTREAM = {
     "api.host": "api.example",
     "monitoring.enabled": True,
     "gateway.enabled": True,
-    "deny_external_ips": True,
     "component_flags.kube-controller-manager": {
         "controllers": ",-".join(("*", "ttl", *COMPANION_CONTROLLERS)),
         "concurrent-job-syncs": "9",
@@ -247,7 +249,6 @@ _EXTERNAL = {
 _ADOPTED = {
     "hardening": "standard",
     "dns.provider": "external",
-    "deny_external_ips": True,
     "component_flags.kube-controller-manager": {
         "controllers": "*,legacy-serviceaccount-token-cleaner-controller"
     },

@@ -30,7 +30,7 @@ def test_proxy_protocol_sources_must_not_include_the_clusters_own_clients():
 def test_shared_client_cas_are_secret_names_on_the_ingress_class():
     settings = gateway.GatewaySettings(enabled=True, shared_client_cas=("pki/staff", "staff"))
     assert [key for key, _ in gateway.validate_settings(settings)] == ["shared_client_cas"]
-    assert settings.class_annotations == {"kubeforge.io/shared-client-cas": "pki/staff,staff"}
+    assert settings.class_annotations["kubeforge.io/shared-client-cas"] == "pki/staff,staff"
 
 
 def test_inventory_rejects_proxy_protocol_sources_that_include_a_machine(tmp_path):
@@ -61,3 +61,19 @@ def test_list_of_hosts_needs_its_switch_and_valid_names(name, switch):
 
     assert problems("a.example", "*.b.example") == []
     assert problems("a.example", is_on=False) == problems("https://a.example") == problems("*") == [name]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"host_namespaces": {"a.example": ()}},
+        {"host_namespaces": {"a.example": ("shop+blog",)}},
+        {"host_namespaces": {"a.example,b": ("shop",)}},
+        {"host_namespaces": {"a.example": ("shop",)}, "shared_hosts": ("*.example",)},
+        {"host_namespaces": {"a.example": ("shop",)}, "exclusive_hosts": False},
+        {"external_name_hosts": ("a.example",), "external_names": True},
+    ],
+)
+def test_exception_that_is_invalid_or_has_no_effect_is_rejected(fields):
+    settings = gateway.GatewaySettings(enabled=True, **fields)
+    assert [key for key, _ in gateway.validate_settings(settings)] == [next(iter(fields))]

@@ -61,4 +61,19 @@ def test_component_flag_overriding_safe_default_gives_warning(
 def test_admission_plugin_of_deny_external_ips_cannot_be_disabled(tmp_path: Path) -> None:
     flags = "component_flags: {kube-apiserver: {disable-admission-plugins: DenyServiceExternalIPs}}"
     path = write(tmp_path, f"api: {{vip: 192.0.2.10}}\ndeny_external_ips: true\n{flags}", THREE)
-    assert "remove one of them" in load_errors(path)
+    assert "use allowed_external_ips" in load_errors(path)
+
+
+@pytest.mark.parametrize(
+    ("settings", "problem"),
+    [
+        ("allowed_external_ips: {shop: [192.0.2.0/24]}", "is not an IP address"),
+        ("allowed_external_ips: {Shop: [192.0.2.80]}", "is not the name of a namespace"),
+        (
+            "allowed_external_ips: {shop: [192.0.2.80]}\ndeny_external_ips: false",
+            "requires deny_external_ips",
+        ),
+    ],
+)
+def test_allowed_external_ips_are_validated(tmp_path: Path, settings: str, problem: str) -> None:
+    assert problem in load_errors(write(tmp_path, f"api: {{vip: 192.0.2.10}}\n{settings}", THREE))

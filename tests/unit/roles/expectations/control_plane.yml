@@ -3,7 +3,7 @@
 API server authenticates and authorizes every request:
   default/cp1 kube-apiserver: |
     --authorization-mode=Node,RBAC
-    --enable-admission-plugins=NodeRestriction
+    --enable-admission-plugins=NodeRestriction,DenyServiceExternalIPs
     --client-ca-file=/etc/kubernetes/pki/ca.crt
     --enable-bootstrap-token-auth=true
     --enable-user-token-auth=true
@@ -167,7 +167,7 @@ controller manager signs certificates and tokens:
     LoadCredential=sa.key:/etc/kubernetes/pki/sa.key
     reads=/etc/kubernetes/pki/sa.key
     --use-service-account-credentials=true
-    --controllers=*,bootstrapsigner,tokencleaner,-legacy-serviceaccount-token-cleaner-controller
+    --controllers=*,bootstrapsigner,tokencleaner
     --node-cidr-mask-size=24
     --terminated-pod-gc-threshold=12500
     no --node-cidr-mask-size-...

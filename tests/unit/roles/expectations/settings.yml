@@ -350,18 +350,22 @@ gateway.http_port gateway.https_port:
     --http-bind-address=*:8080
     --https-bind-address=*:8444
   ha/cp2 firewall: tcp 8444 from machines pods anywhere
-gateway.nginx_class gateway.classes gateway.default_certificate gateway.external_names gateway.shared_client_cas:
+gateway.nginx_class gateway.classes gateway.default_certificate gateway.external_name_hosts gateway.shared_client_cas:
   examples/cp1 IngressClass:kubeforge-nginx: |
     spec.controller=kubeforge.io/gateway
     .../also-serves=nginx,internal
     .../default-certificate=default/fallback
-    .../external-names=true
+    .../external-name-hosts=files.example
     .../shared-client-cas=default/client-ca
-gateway.exclusive_hosts gateway.shared_hosts gateway.restrict_auth_urls gateway.auth_url_hosts:
+gateway.exclusive_hosts gateway.restrict_auth_urls gateway.external_names:
+  ha/cp2 IngressClass:kubeforge-nginx: |
+    still no .../exclusive-hosts=...
+    still no .../restrict-auth-urls=...
+    .../external-names=true
+gateway.host_namespaces gateway.shared_hosts gateway.auth_url_hosts:
   examples/cp1 IngressClass:kubeforge-nginx: |
-    .../exclusive-hosts=true
-    .../shared-hosts=*.shared.example
-    .../restrict-auth-urls=true
+    .../host-namespaces=api.example=blog+shop
+    .../shared-hosts=*.shared.example,api.example
     .../auth-url-hosts=sso.example
 gateway.timeout:
   examples/w1 gateway: --timeout=120s
@@ -416,14 +420,16 @@ hardening:
   external/cp1 MutatingAdmissionPolicy:kubeforge-pod-security: |
     ..."pod-security.kubernetes.io/enforce": "baseline"...
 deny_external_ips:
-  examples/cp1 kube-apiserver: --enable-admission-plugins=NodeRestriction,DenyServiceExternalIPs
-  upstream/cp1 kube-apiserver: --enable-admission-plugins=AlwaysPullImages,DenyServiceExternalIPs
-  adopted/cp1 kube-apiserver: --enable-admission-plugins=DenyServiceExternalIPs,NodeRestriction
-  ha/cp2 kube-apiserver: still --enable-admission-plugins=NodeRestriction
+  ha/cp2 kube-apiserver: --enable-admission-plugins=NodeRestriction
+  upstream/cp1 kube-apiserver: still --enable-admission-plugins=AlwaysPullImages,DenyServiceExternalIPs
+  adopted/cp1 kube-apiserver: still --enable-admission-plugins=DenyServiceExternalIPs,NodeRestriction
+allowed_external_ips:
+  examples/cp1 kube-apiserver: --enable-admission-plugins=NodeRestriction
+  examples/cp1 ValidatingAdmissionPolicy:kubeforge-external-ips: ...["default/192.0.2.80"]...
 clean_up_legacy_tokens:
-  ha/cp2 kube-controller-manager: --controllers=*,bootstrapsigner,tokencleaner
-  ipv6/cp1 kube-controller-manager: --controllers=*,-legacy-serviceaccount-token-cleaner-controller
-  adopted/cp1 kube-controller-manager: --controllers=*,legacy-serviceaccount-token-cleaner-controller
+  conflicting/cp1 kube-controller-manager: --controllers=...,-legacy-serviceaccount-token-cleaner-controller
+  ipv6/cp1 kube-controller-manager: still --controllers=*
+  adopted/cp1 kube-controller-manager: still --controllers=*,legacy-serviceaccount-token-cleaner-controller
 encryption_at_rest:
   conflicting/cp1 kube-apiserver: still --encryption-provider-config=/etc/kubernetes/pki/encryption.yaml
   conflicting/cp1 /etc/kubernetes/pki/encryption.yaml: 'resources.providers=[{"aescbc": ...'

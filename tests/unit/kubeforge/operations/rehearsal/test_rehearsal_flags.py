@@ -9,7 +9,7 @@ from kubeforge.inventory import load
 from kubeforge.operations.rehearsal import configuration
 
 CLEANER = "legacy-serviceaccount-token-cleaner-controller"
-ENABLED = {"deny_external_ips": True, "clean_up_legacy_tokens": True}
+DISABLED = {"deny_external_ips": False, "clean_up_legacy_tokens": False}
 FLAGS = {
     "kube-apiserver": {"enable-admission-plugins": "NodeRestriction,AlwaysPullImages"},
     "kube-controller-manager": {"controllers": f"*,{CLEANER}"},
@@ -19,8 +19,8 @@ FLAGS = {
 @pytest.mark.parametrize(
     ("settings", "plugins", "controllers"),
     [
-        ({}, "NodeRestriction", f"*,bootstrapsigner,tokencleaner,-{CLEANER}"),
-        (ENABLED, "NodeRestriction,DenyServiceExternalIPs", "*,bootstrapsigner,tokencleaner"),
+        (DISABLED, "NodeRestriction", f"*,bootstrapsigner,tokencleaner,-{CLEANER}"),
+        ({}, "NodeRestriction,DenyServiceExternalIPs", "*,bootstrapsigner,tokencleaner"),
         (
             {"deny_external_ips": True, "component_flags": FLAGS},
             "NodeRestriction,AlwaysPullImages,DenyServiceExternalIPs",

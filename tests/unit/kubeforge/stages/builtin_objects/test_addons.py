@@ -40,7 +40,8 @@ MONITORING = {
         for job in monitoring.DIRECT_PORTS | monitoring.RELAYED_PORTS
     ),
 }
-OFF_BY_DEFAULT = MONITORING | ENCRYPTION | COREDNS | {"IngressClass kubeforge-nginx"}
+EXTERNAL_IPS = {f"ValidatingAdmissionPolicy{end} kubeforge-external-ips" for end in ("", "Binding")}
+OFF_BY_DEFAULT = MONITORING | ENCRYPTION | COREDNS | EXTERNAL_IPS | {"IngressClass kubeforge-nginx"}
 """These objects are removed from a cluster that once had the feature."""
 
 
