@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from kubeforge.inventory import load
 from kubeforge.operations.membership import credentials
 from kubeforge.stages.bundle import release
 from kubeforge.state import local as states
-from tests.e2e import node_access, power_loss, workload_checks
+from tests.e2e import node_access, power_loss, shared_host, workload_checks
 from tests.e2e.busy import update_settings
 from tests.e2e.cluster import (
     ON_THIS_DISK,
@@ -40,6 +41,9 @@ TOO_SLOW = (4, 7, 8)
 """The first release's exit codes for machines, services and checks that do not answer in time."""
 #: These check the upgraded cluster, which runs the same code after each upgrade. Other tests always run.
 _ONLY_FROM = {
+    "test_upgrade_is_refused_until_the_shared_host_is_listed": {NEWEST},
+    "test_shared_host_serves_both_namespaces_after_the_upgrade": {NEWEST},
+    "test_shared_host_serves_both_namespaces_after_the_rollback": {NEWEST},
     "test_a_service_answers_pods": {NEWEST},
     "test_stateful_pods_start_in_order": {NEWEST},
     "test_containers_are_restarted": {NEWEST},
@@ -47,7 +51,10 @@ _ONLY_FROM = {
     "test_distribution_package_update_keeps_containers_running": {RELEASED[-2]},
     "test_proxy_is_added_after_the_upgrade": {RELEASED[-2]},
     "test_worker_whose_removal_was_interrupted_joins_again": {RELEASED[-2]},
-    "test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials": set(RELEASED[-2:]),
+    "test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials": {
+        LAST_WITH_SHARED_PROXY,
+        *RELEASED[-2:],
+    },
 }
 
 
@@ -135,6 +142,19 @@ def old_release(cluster: Cluster, commit: str) -> str:
     return name
 
 
+def test_upgrade_is_refused_until_the_shared_host_is_listed(cluster: Cluster) -> None:
+    shared_host.publish(cluster)
+    refusal = cluster.kubeforge("up", seconds=ROLLOUT_SECONDS, expect=3).stderr
+    assert f"the host {shared_host.HOST} is used by the namespaces" in refusal, refusal
+    settings_class = cluster.get("ingressclass", "kubeforge-nginx")
+    assert "kubeforge.io/exclusive-hosts" not in settings_class["metadata"]["annotations"]
+    lines = re.search(r"^( +)kubeforge:\n(\1 .*\n?)+", refusal, re.MULTILINE)
+    assert lines, refusal
+    added = yaml.safe_load(textwrap.dedent(lines[0]))["kubeforge"]
+    assert added == {"gateway": {"host_namespaces": {shared_host.HOST: [shared_host.NEIGHBOR, NAMESPACE]}}}
+    update_settings(cluster, gateway=cluster.settings["gateway"] | added["gateway"])
+
+
 def test_upgrade_causes_no_disruption(
     cluster: Cluster, commit: str, old_release: str, tmp_path: Path
 ) -> None:
@@ -146,6 +166,10 @@ def test_upgrade_causes_no_disruption(
     print(run_command_under_traffic(cluster, "up"))
     assert installed_releases(cluster) == {release.release_name()}
     assert node_access.is_accepted(cluster, old_identity) != has_shared_proxy(commit)
+
+
+def test_shared_host_serves_both_namespaces_after_the_upgrade(cluster: Cluster) -> None:
+    shared_host.expect_both_namespaces(cluster)
 
 
 # These run on the upgraded cluster here, and on a new one in their own modules.
@@ -223,6 +247,10 @@ def test_rollback_causes_no_disruption(cluster: Cluster, old_release: str) -> No
     worker = cluster.get("pod", "db-0", namespace=NAMESPACE)["spec"]["nodeName"]
     numbers = cluster.on(worker, "cat", "/var/lib/data/log").split()
     assert numbers == [str(number) for number in range(1, len(numbers) + 1)]
+
+
+def test_shared_host_serves_both_namespaces_after_the_rollback(cluster: Cluster) -> None:
+    shared_host.expect_both_namespaces(cluster)
 
 
 def test_worker_renews_its_certificates_after_the_rollback(cluster: Cluster, commit: str) -> None:
