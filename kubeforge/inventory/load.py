@@ -286,6 +286,7 @@ class Reader:
         """The cluster's name by the last `kubeforge` block alone, if there are several."""
         self.locate_key = reading.locations.locate_key
         self.locator = locator.Locator(self.add_problem)
+        self._kubelets_by_pool: dict[str, Any] = {}
         self._checked_variable_names: set[str] = set()
         self._variables_by_host: dict[str, Variables] = {}
         self.roles_by_machine: dict[str, tuple[str, ...]] = {}
@@ -382,6 +383,9 @@ class Reader:
         decoded_settings = decode.decode(
             raw, schema.ClusterSettings, source_locations.SETTINGS, self.locate_key, self.problems
         )
+        section = decoded_settings.provider if decoded_settings.is_hosted else "cloud"
+        for pool in tracking.TrackedValue(raw)[f"{section}.pools"].items():
+            self._kubelets_by_pool[pool["name"].read_text()] = pool["kubelet"].value
         return decoded_settings, raw if isinstance(raw, dict) else {}
 
     def raw_settings(self) -> Any:
@@ -531,9 +535,13 @@ class Reader:
         )
         if msgspec.structs.replace(machine, variables=merged_variables).is_admin_host:
             self.add_problem(("all", "vars", "ansible_connection"), locator.CREATED_MACHINES_NEED_SSH)
-        kubelet = self._decode_kubelet_settings(merged_variables, ("all", "vars"))
-        if machine.kubelet != kubelets.KubeletSettings():
-            kubelet = machine.kubelet
+        of_pool = self._kubelets_by_pool.get(machine.labels.get(clouds.POOL_LABEL, ""))
+        if of_pool and isinstance(of_groups := merged_variables.get("kubelet"), dict):
+            merged_variables["kubelet"] = result.deep_merge(of_groups, of_pool)
+            kubelet = self._decode_kubelet_settings(merged_variables, ("all", "vars"))
+        else:
+            kubelet = self._decode_kubelet_settings(merged_variables, ("all", "vars"))
+            kubelet = kubelet if machine.kubelet == kubelets.KubeletSettings() else machine.kubelet
         for key in KUBEFORGE_VARIABLES:
             if key in merged_variables:
                 self.add_problem(

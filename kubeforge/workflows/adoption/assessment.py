@@ -6,14 +6,13 @@ import functools
 import json
 import re
 import urllib.parse
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
 import yaml
 
-from control_plane.api import meta, node_addresses, yaml_merges
+from control_plane.api import meta, node_addresses
 from kubeforge.config import external_ips, families, schema, software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.inventory.importers.result import escape_templates
@@ -313,9 +312,11 @@ def _render_inventory(
     kubelets: dict[str, dict[str, Any]],
 ) -> str:
     groups: dict[str, dict[str, Any]] = {"control_plane": {}, "workers": {}, "etcd": {}}
-    common_settings = yaml_merges.safe_load(
-        Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0]
-    )
+    # A host's settings are merged with these, so every machine must have them.
+    first, *others = kubelets.values()
+    common_settings = {
+        name: value for name, value in first.items() if all(other.get(name) == value for other in others)
+    }
     for machine_survey in surveys:
         machine, node = machine_survey.machine, by_name.get(machine_survey.machine.name)
         host = {
@@ -325,7 +326,8 @@ def _render_inventory(
         }
         host["kubeforge_address"] = ",".join(internal_addresses(node)) if node else machine.address
         if kubelets.get(machine.name, common_settings) != common_settings:
-            host["kubelet"] = kubelets[machine.name]
+            own = kubelets[machine.name]
+            host["kubelet"] = {name: value for name, value in own.items() if name not in common_settings}
         if node:
             groups["control_plane" if control_plane.API in machine_survey.programs else "workers"][
                 machine.name

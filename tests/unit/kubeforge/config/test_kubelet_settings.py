@@ -46,8 +46,10 @@ def test_kubelet_settings_apply_per_machine_group_and_pool(tmp_path: Path) -> No
     inventory = load.load(write(tmp_path, pools, children))
     all_have = configuration(inventory, "cp1")
     assert configuration(inventory, "w1") == {"maxPods": 50, "serializeImagePulls": False} | all_have
-    assert configuration(inventory, "w2") == {"maxPods": 60} | all_have
-    assert configuration(inventory, "big-1") == {"containerLogMaxSize": "50Mi"} | all_have
+    assert configuration(inventory, "w2") == {"maxPods": 60, "serializeImagePulls": False} | all_have
+    assert configuration(inventory, "big-1") == {"containerLogMaxSize": "50Mi"} | configuration(
+        inventory, "w1"
+    )
     assert configuration(inventory, "usual-1") == configuration(inventory, "w1")
 
 

@@ -344,6 +344,8 @@ def test_adopted_flag_of_one_kubelet_stays_on_that_machine(read_static_pods, tmp
     inventory = load_derived_inventory(assess_with_worker(first, second), tmp_path)
     assert inventory.settings.component_flags["kubelet"] == {"v": "2"}
     assert [machine.kubelet.flags for machine in inventory.machines] == [{}, {"cloud-provider": "external"}]
+    inventory = load_derived_inventory(assess_with_worker(second, first), tmp_path)
+    assert [machine.kubelet.flags for machine in inventory.machines] == [{"cloud-provider": "external"}, {}]
 
 
 def test_adoption_disables_allocate_node_cidrs_if_pod_subnet_is_too_small(read_static_pods, tmp_path):
