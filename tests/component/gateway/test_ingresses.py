@@ -84,6 +84,15 @@ def test_ingress_paths_cannot_inject_haproxy_configuration(ingress_env: IngressE
     assert ingress_env.send_request("text.example", "/%[src]")[0] == 403  # It is not valid percent-encoding.
 
 
+def _wait_for_redirect(ingress_env: IngressEnvironment, host: str) -> None:
+    eventually(
+        lambda: ingress_env.send_request(host) == (308, f"https://{host}/"),
+        f"{host} redirects to HTTPS",
+        20,
+        passing=(OSError, http.client.HTTPException),
+    )
+
+
 def test_ingress_tls_secret_is_served_and_broken_one_affects_no_other_host(
     ingress_env: IngressEnvironment,
 ) -> None:
@@ -93,7 +102,7 @@ def test_ingress_tls_secret_is_served_and_broken_one_affects_no_other_host(
         host = f"{name}.example"
         rules = [{"host": host, "http": {"paths": [ingress_path("secure")]}}]
         ingress_env.create_ingress(name, {"tls": [{"hosts": [host], "secretName": name}], "rules": rules})
-    ingress_env.wait_for_response_from("good.example", "/", "secure")
+    _wait_for_redirect(ingress_env, "good.example")
     eventually(lambda: "SecretNotFound" in ingress_env.events("good"), "an Event")
     certificate, key = ca.issue("good", usage="server", names=("good.example",))
     _, wrong_key = ca.issue("other", usage="server")
@@ -102,7 +111,7 @@ def test_ingress_tls_secret_is_served_and_broken_one_affects_no_other_host(
     ingress_env.wait_for_response_from("good.example", "/", "secure", secure=True)
     eventually(lambda: "InvalidCertificate" in ingress_env.events("bad"), "an Event")
     assert ingress_env.send_request("good.example", "/x?y") == (308, "https://good.example/x?y")
-    ingress_env.wait_for_response_from("bad.example", "/", "secure")
+    _wait_for_redirect(ingress_env, "bad.example")
 
     gateway = ingress_env.server.user("system:gateway:node-1", "system:gateways")
     ingress_env.secret("private", certificate, key)
@@ -188,8 +197,7 @@ def test_cert_manager_acme_challenge_is_reachable_for_issue_and_renewal(
 ) -> None:
     """An ACME challenge is served by a separate Ingress (or HTTPRoute) for one path.
 
-    Source: github.com/cert-manager/cert-manager 1.21, pkg/issuer/acme/http/{ingress,httproute}.go; RFC 8555,
-    8.3: the server follows redirects and accepts any certificate.
+    Source: github.com/cert-manager/cert-manager 1.21, pkg/issuer/acme/http/{ingress,httproute}.go.
     """
     host, challenge_path = "acme.example", "/.well-known/acme-challenge/token"
     ingress_env.create_service("application", ingress_env.pod("application"))
@@ -199,20 +207,17 @@ def test_cert_manager_acme_challenge_is_reachable_for_issue_and_renewal(
         "application",
         {"rules": [{"host": host, "http": {"paths": [ingress_path("application")]}}], "tls": tls},
     )
-    ingress_env.wait_for_response_from(host, "/", "application")
+    _wait_for_redirect(ingress_env, host)
     ingress_env.create_ingress(
         "solver",
         {"rules": [{"host": host, "http": {"paths": [ingress_path("solver", challenge_path, "Exact")]}}]},
     )
     ingress_env.wait_for_response_from(host, challenge_path, "solver")
-    ingress_env.wait_for_response_from(host, "/", "application")
+    _wait_for_redirect(ingress_env, host)
     ingress_env.secret("acme", *ingress_env.server.authority.issue("acme", usage="server", names=(host,)))
-    eventually(
-        lambda: ingress_env.send_request(host, challenge_path) == (308, f"https://{host}{challenge_path}"),
-        "HTTP leads to HTTPS",
-    )
     ingress_env.wait_for_response_from(host, challenge_path, "solver", secure=True)
     ingress_env.wait_for_response_from(host, "/", "application", secure=True)
+    ingress_env.wait_for_response_from(host, challenge_path, "solver")
 
     def route(name: str, service: str, port: int, **match: Any) -> dict[str, Any]:
         rule = {"backendRefs": [{"name": service, "port": port}], **match}

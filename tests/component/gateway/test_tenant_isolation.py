@@ -44,7 +44,9 @@ def ingress(
 
 
 OPEN = ingress("open", ingress_path("a"), age=9)
-TOO_MANY_SECRETS = [{"secretName": f"s{number}"} for number in range(limits.INGRESS_SECRETS + 1)]
+TOO_MANY_SECRETS = [
+    {"hosts": ["tls.test"], "secretName": f"s{number}"} for number in range(limits.INGRESS_SECRETS + 1)
+]
 TOO_MANY_ANNOTATIONS = {f"a{number}": "" for number in range(limits.INGRESS_ANNOTATIONS + 1)}
 
 
