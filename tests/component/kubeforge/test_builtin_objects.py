@@ -53,6 +53,10 @@ def test_removed_keys_leave_objects_of_an_earlier_release(cluster: Cluster) -> N
         assert not {"overhead", "scheduling"} & set(cluster.get(_RUNTIME))
         assert cluster.get(_CLASS)["metadata"]["annotations"] == {
             "kubeforge.io/also-serves": "nginx",
+            "kubeforge.io/exclusive-hosts": "true",
+            "kubeforge.io/external-names": "false",
+            "kubeforge.io/protections-checked": "true",
+            "kubeforge.io/restrict-auth-urls": "true",
             "kubeforge.io/reserved-ports": mock.ANY,
             "example.com/note": attempt,
         }
