@@ -99,7 +99,7 @@ def redacted_diff(before: Object | None, after: Object | None) -> str:
     # A folded line could split a value.
     dump = functools.partial(yaml.dump, Dumper=_DiffDumper, width=1 << 30, allow_unicode=True)
     old, new = (
-        dump(_redact_for_diff(obj, other_obj, label)) if obj else ""
+        str(dump(_redact_for_diff(obj, other_obj, label))) if obj else ""
         for obj, other_obj, label in ((before, after, "old"), (after, before, "new"))
     )
     lines = vault_values.diff(old, new)

@@ -111,7 +111,7 @@ def has_unencrypted_secrets(inventory: model.Inventory, state: states.ClusterSta
     """Return whether the settings ask for encryption, and Secrets from before it may be left."""
     return (
         _uses_our_encryption(inventory, state)
-        and not state.is_new_cluster
+        and not (state.is_new_cluster or state.adoption_file.exists())
         and not state.encrypted_secrets_marker.exists()
     )
 

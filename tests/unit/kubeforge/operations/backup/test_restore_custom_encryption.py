@@ -85,7 +85,7 @@ def test_restore_keeps_custom_encryption_key_of_modified_objects(tmp_path):
     written = {key: value for key, value in result.changes.items() if value}
     assert set(written) == {ROOT_CA, f"/registry/minions/{NODE}", f"/registry/minions/{LATER_NODE}"}
     assert all(value.startswith(b"k8s:enc:aescbc:v1:custom:") for value in written.values())
-    assert entries.decode(CUSTOM.open(ROOT_CA, written[ROOT_CA]))["data"] == {"ca.crt": fake_ca_pem("new")}
+    assert entries.decode(CUSTOM.decrypt(ROOT_CA, written[ROOT_CA]))["data"] == {"ca.crt": fake_ca_pem("new")}
 
 
 def test_restore_does_not_reencrypt_secrets_with_key_unused_by_apiserver(tmp_path):

@@ -306,6 +306,7 @@ def test_new_cluster_encrypts_at_rest_with_key_only_on_control_plane(
 def test_existing_cluster_enables_encryption_at_rest_in_two_runs(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
+    inventory = _with_encryption_at_rest(inventory, "none")
     stage.run(inventory, state, NOW)
     machine = inventory.control_plane[0]
     assert not list((state.machines_dir / machine.name).rglob("encryption*"))
@@ -323,7 +324,7 @@ def test_existing_cluster_enables_encryption_at_rest_in_two_runs(
 def test_rotation_does_not_start_encrypting_before_the_key_is_distributed(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
-    stage.run(inventory, state, NOW)
+    stage.run(_with_encryption_at_rest(inventory, "none"), state, NOW)
     encrypting = _with_encryption_at_rest(inventory, "secretbox")
     stage.run(encrypting, state, NOW, may_start_encrypting=False)
     rotation.EncryptionKeyRotation(state).begin_rotation()
