@@ -38,8 +38,8 @@ _DOMAIN_TEMPLATE = """\
       <source file="{{ seed }}"/><target dev="vdb" bus="virtio"/><readonly/>
     </disk>
     {% if bridge %}<interface type="bridge"><source bridge="{{ bridge }}"/>
-    {% else %}<interface type="network"><source network="{{ owner.label }}"/>{% endif %}
-      <mac address="{{ owner.mac(vm.name) }}"/><model type="virtio"/>
+    {% else %}<interface type="network"><source network="{{ owner.network_and_pool_name }}"/>{% endif %}
+      <mac address="{{ owner.mac_address(vm.name) }}"/><model type="virtio"/>
     </interface>
     <serial type="pty"><log file="{{ console }}"/></serial>
     <video><model type="vga"/></video>
@@ -49,19 +49,22 @@ _DOMAIN_TEMPLATE = """\
 </domain>"""
 _NETWORK_TEMPLATE = """\
 <network>
-  <name>{{ owner.label }}</name>
+  <name>{{ owner.network_and_pool_name }}</name>
   <uuid>{{ owner.uuid('/network') }}</uuid>
   <forward mode="nat">{% if subnets.ipv6 %}<nat ipv6="yes"/>{% endif %}</forward>
-  <bridge name="{{ owner.bridge }}" stp="off"/>
+  <bridge name="{{ owner.bridge_name }}" stp="off"/>
   {% for one in subnets.all %}
   <ip family="ipv{{ one.version }}" address="{{ one[1] }}" prefix="{{ one.prefixlen }}"/>
   {% endfor %}
 </network>"""
 _POOL_TEMPLATE = """\
 <pool type="dir">
-  <name>{{ owner.label }}</name>
+  <name>{{ owner.network_and_pool_name }}</name>
   <uuid>{{ owner.uuid('/pool') }}</uuid>
-  <target><path>{{ directory }}/{{ owner.label }}</path><permissions><mode>0711</mode></permissions></target>
+  <target>
+    <path>{{ directory }}/{{ owner.network_and_pool_name }}</path>
+    <permissions><mode>0711</mode></permissions>
+  </target>
 </pool>"""
 _VOLUME_TEMPLATE = """\
 <volume>
