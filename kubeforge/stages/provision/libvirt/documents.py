@@ -53,7 +53,7 @@ _NETWORK_TEMPLATE = """\
   <uuid>{{ owner.uuid('/network') }}</uuid>
   <forward mode="nat">{% if subnets.ipv6 %}<nat ipv6="yes"/>{% endif %}</forward>
   <bridge name="{{ owner.bridge_name }}" stp="off"/>
-  {% for one in subnets.all %}
+  {% for one in subnets.all_networks %}
   <ip family="ipv{{ one.version }}" address="{{ one[1] }}" prefix="{{ one.prefixlen }}"/>
   {% endfor %}
 </network>"""
