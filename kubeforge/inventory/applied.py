@@ -38,6 +38,14 @@ _ADMIN_HOST_SETTINGS = (
     "software.mirror",
 )
 ALL_SETTINGS = schema.ClusterSettings.__struct_fields__
+_FORMER_DEFAULTS = {
+    "clean_up_legacy_tokens": False,
+    "container_runtime.detect_nvidia": True,
+    "deny_external_ips": False,
+    "gateway.exclusive_hosts": False,
+    "gateway.restrict_auth_urls": False,
+}
+"""A record that omits one of these has this value. Only `up` may bring a new default, after its checks."""
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -53,13 +61,14 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Record(msgspec.Struct, frozen=True, kw_only=True):
     """The inventory that `up` last accepted. Until it `is_finished`, machines may have an earlier one.
 
-    `settings` has those that differ from their defaults, by names such as `network.mode`.
+    `settings` has those that differ from their first defaults, by names such as `network.mode`.
     """
 
     settings: dict[str, Any]
     machines: dict[str, Machine]
     digests: dict[str, str]
     prefers_dns_pods: bool = False
+    are_routes_checked: bool = False
     is_finished: bool = False
 
 
@@ -137,7 +146,7 @@ def hold_back(
     """
     wanted, problems = _describe(inventory), list[str]()
     names = _differing_keys(record.settings, wanted.settings)
-    settings = _with_recorded(inventory.settings, record.settings, names, problems)
+    settings = _with_recorded(inventory.settings, _FORMER_DEFAULTS | record.settings, names, problems)
     for name in (*current_settings, *_ADMIN_HOST_SETTINGS):
         settings = _with_value_of(settings, inventory.settings, name.split("."))
     member_names = members.read(state).keys() or record.machines.keys()
@@ -158,6 +167,7 @@ def hold_back(
         settings=settings,
         machines=tuple(machines),
         prefers_dns_pods=(inventory if "dns" in current_settings else record).prefers_dns_pods,
+        are_routes_checked=record.are_routes_checked,
         is_held_back=True,
     )
     result = _with_taints(result, {name: item.taints for name, item in record.machines.items()})
@@ -199,7 +209,8 @@ def _problems(inventory: model.Inventory) -> set[str]:
 
 
 def _describe(inventory: model.Inventory) -> Record:
-    settings = _flatten(inventory.settings)
+    omitted = _with_recorded(schema.ClusterSettings(), _FORMER_DEFAULTS, _FORMER_DEFAULTS, [])
+    settings = _flatten(inventory.settings, omitted)
     return Record(
         settings={name: value for name, value in settings if not _is_in(name, _ADMIN_HOST_SETTINGS)},
         machines={
@@ -214,6 +225,7 @@ def _describe(inventory: model.Inventory) -> Record:
         },
         digests=_digests(inventory),
         prefers_dns_pods=inventory.prefers_dns_pods,
+        are_routes_checked=inventory.are_routes_checked,
     )
 
 

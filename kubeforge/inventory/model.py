@@ -125,6 +125,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Whether a drain may evict a workload's last ready pod, after waiting for another one."""
     is_held_back: bool = False
     """Whether a command other than `up` applies it, without pending edits or add-ons; see `applied`."""
+    are_routes_checked: bool = True
+    """False if it is held back, and no `up` has checked the routes and ExternalName backends so far."""
     has_nvidia_runtime: bool | None = None
     """Whether a node reports NVIDIA's container runtime, or None if the nodes were not inspected."""
 

@@ -18,6 +18,7 @@ from control_plane.api import node_storage as names
 from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
+from control_plane.lib.gateway import ingress_classes
 from kubeforge import yaml_writer
 from kubeforge.config import dns, node_storage, software
 from kubeforge.inventory import hybrid, model, reserved_ports, upstream
@@ -220,7 +221,12 @@ def _class_annotations(inventory: model.Inventory) -> dict[str, str]:
     reserved = {"kubeforge.io/reserved-ports": reserved_ports.for_listeners(inventory)}
     http_port, https_port = inventory.previous_gateway_ports or inventory.settings.gateway.ports
     served = msgspec.structs.replace(inventory.settings.gateway, http_port=http_port, https_port=https_port)
-    return served.class_annotations | reserved
+    annotations = served.class_annotations | reserved
+    if not inventory.are_routes_checked:
+        del annotations[ingress_classes.PROTECTIONS_CHECKED]
+        if served.external_names is None:
+            annotations.pop(ingress_classes.EXTERNAL_NAMES, None)
+    return annotations
 
 
 def has_default_storage_class(classes: Iterable[Object]) -> bool:

@@ -7,9 +7,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from control_plane.lib.gateway import ingress_classes
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.inventory import applied, load, members
+from kubeforge.stages.builtin_objects import manifests
 from kubeforge.state import encryption, journal
 from kubeforge.state import local as states
 from kubeforge.state.remote import archive, revisions
@@ -152,3 +154,28 @@ def test_expired_ca_can_be_rotated_although_other_work_is_unfinished(state, inve
     with pytest.raises(errors.StateError, match="not finished"):
         rotation.plan("ca", inventory(), state, NOW)
     assert rotation.plan("ca", inventory(), state, NOW + datetime.timedelta(days=2)).is_urgent
+
+
+def gateway_rules(inventory):
+    metadata = {"name": "kubeforge-nginx", "annotations": manifests._class_annotations(inventory)}
+    return ingress_classes.read([{"metadata": metadata, "spec": {"controller": ingress_classes.CONTROLLER}}])
+
+
+def test_restore_does_not_bring_the_protections_that_up_has_yet_to_check(state, inventory):
+    """The record is that of release 0.7.0, and the inventory has an exception that `up` has asked for."""
+    gateway = {"enabled": True, "nginx_class": True}
+    wanted = up(state, inventory({"gateway": gateway | {"host_namespaces": {"a.test": ["blog", "shop"]}}}))
+    assert hold_back(state, wanted).inventory == msgspec.structs.replace(wanted, is_held_back=True)
+    file = state.journal_dir / "applied.json"
+    record = {key: json.loads(file.read_text())[key] for key in ("machines", "digests", "is_finished")}
+    recorded = {"gateway.enabled": True, "gateway.nginx_class": True, "gateway.restrict_auth_urls": True}
+    file.write_text(json.dumps(record | {"settings": recorded}))
+    for _ in range(2):
+        running = hold_back(state, wanted).inventory
+        rules = gateway_rules(running)
+        assert not (rules.exclusive_hosts or rules.are_protections_checked)
+        assert rules.external_names == {"nginx"} and rules.auth_url_hosts is not None
+        assert running.settings.container_runtime.detect_nvidia and not running.settings.deny_external_ips
+        applied.amend(state, running)
+    rules = gateway_rules(hold_back(state, up(state, wanted)).inventory)
+    assert rules.exclusive_hosts and rules.are_protections_checked and not rules.external_names
