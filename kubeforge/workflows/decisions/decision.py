@@ -370,7 +370,9 @@ def _cluster_items(observed: Observed, membership: Membership) -> Iterator[Item]
                 "; if no quorum forms, the member with the newest data starts alone, and the others rejoin it"
             )
         yield Item(kind="other", text=text)
-    yield from (Item(kind="risk", text=text) for text in (*switch.risks, *observed.protections.risks))
+    risks = [*switch.risks, *observed.protections.risks]
+    risks += [line for refusal in observed.node_refusals for line in refusal.error.message.splitlines()]
+    yield from (Item(kind="risk", text=text) for text in risks)
     yield from (
         Item(kind="other", text=text) for text in kubernetes_version.describe_steps(inventory, switch)
     )

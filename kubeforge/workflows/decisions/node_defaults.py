@@ -97,8 +97,8 @@ def _memory_refusals(
             )
     if problems:
         hint = (
-            "nothing was changed; add these lines, or move pods to other nodes. A host's `kubelet` replaces "
-            f"that of its group. To reserve the memory anyway, add {guard.FLAG}"
+            "nothing was changed; add these lines, or move pods to other nodes. "
+            f"To reserve the memory anyway, add {guard.FLAG}"
         )
         yield Refusal(guard.WorkloadsAtRisk(problems, hint=hint), "downtime")
 
@@ -139,8 +139,9 @@ async def _users_of_nvidia_handler(api: rest.Client, pods: Iterable[Object]) -> 
 def _nvidia_refusals(nodes: Collection[str], users: Collection[str]) -> Iterator[Refusal]:
     if users:
         problem = (
-            f"NVIDIA's runtime handler would be removed from {workloads.list_names(nodes)}, because it lets "
-            f"any pod use all GPUs of a node, but these use it: {workloads.list_names(users)}"
+            "without container_runtime.detect_nvidia: true, NVIDIA's runtime handler would be removed from "
+            f"{workloads.list_names(nodes)}, because it lets any pod use all GPUs of a node, but these use "
+            f"it: {workloads.list_names(users)}"
         )
         hint = (
             "nothing was changed; to keep the handler, add under kubeforge:\n"

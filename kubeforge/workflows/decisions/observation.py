@@ -336,7 +336,8 @@ def _observe_protections(observed: Observed, state: states.ClusterState) -> None
         return
     # After a request has failed, this run may be the API's repair.
     is_optional = bool(observed.pending.notes)
-    with consent.collecting([] if is_optional else observed.software_refusals):
+    failures: list[consent.Refusal] = []
+    with consent.collecting(failures if is_optional else observed.software_refusals):
         observed.protections = api_session.run(
             state,
             lambda api: survey.run(api, inventory.settings),
@@ -344,6 +345,10 @@ def _observe_protections(observed: Observed, state: states.ClusterState) -> None
             patience=api_session.Patience.BRIEF if is_optional else api_session.Patience.NORMAL,
             timeout=_OPTIONAL_LOOK_SECONDS if is_optional else None,
         )
+    observed.warnings += [
+        f"the effect of any new protections on Services and routes was not checked: {failure.error.message}"
+        for failure in failures
+    ]
 
 
 def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:

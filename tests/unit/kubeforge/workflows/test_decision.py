@@ -208,3 +208,21 @@ def test_question_is_no_failure_and_is_asked_once(inventory, tmp_path, monkeypat
     assert removal_prompt.asking(up, Consent()).times
     assert len(questions) == 1 and "Their pods are evicted" in questions[0]
     assert "a confirmation is needed" in log.getvalue() and "failed" not in log.getvalue()
+
+
+def test_plan_shows_what_the_defaults_of_nodes_would_break(inventory):
+    """It suggests the flag that lifts these refusals."""
+    problems = ["w1: its pods would no longer fit", "w2: its pods would no longer fit"]
+    plan = decide(inventory, node_refusals=[Refusal(errors.MachineError(problems), "downtime")])
+    assert [item.text for item in plan.cluster if item.kind == "risk"] == problems
+
+
+def test_run_that_cannot_check_the_protections_warns(inventory, tmp_path, monkeypatch):
+    def fail(*arguments, **options):
+        raise errors.VerifyError("the API did not respond")
+
+    monkeypatch.setattr(observation.api_session, "run", fail)
+    observed = Observed(inventory=inventory, recorded={})
+    observed.pending.notes.append("the effect of new labels, taints and objects was not checked")
+    observation._observe_protections(observed, states.ClusterState(tmp_path))
+    assert not observed.software_refusals and "the API did not respond" in observed.warnings[0]
