@@ -27,6 +27,8 @@ _WORD_START = r"(?:(?<![A-Za-z0-9])|(?<=[\\-][a-z])|(?<=%[0-9A-F]{2}))"
 _BASE64 = re.compile(r"(?:[\w+/-]{60,}+(?:\n[ \t]*+|\\n *+)(?=[\w+/-]{2}))*+[\w+/-]++={0,2}", re.ASCII)
 _BASE64_DEPTH = 2
 """A Secret of a registry has a password in base64 within base64."""
+_FOLD = r"(?:\s|\\++n|\\++(?=\s))+"
+"""What stands for a space where YAML has broken a long value into lines, also within a JSON string."""
 _FIELD = re.compile(r"[^:=]*+[:=] ?")
 
 _values: set[str] = set()
@@ -92,13 +94,22 @@ def hide(text: str) -> str:
 
 def _hide(text: str, depth: int) -> str:
     for spelling in _spellings:
-        if spelling not in text:
+        if " " in spelling:
+            text = _hide_words(text, spelling.split())
+        elif spelling not in text:
             continue
-        if _WORD.fullmatch(spelling):
+        elif _WORD.fullmatch(spelling):
             text = re.sub(rf"{_WORD_START}{spelling}(?![A-Za-z0-9])", MASK, text)
         else:
             text = text.replace(spelling, MASK)
     return _BASE64.sub(lambda match: _hide_base64(match[0], depth), text) if depth else text
+
+
+def _hide_words(text: str, words: list[str]) -> str:
+    if not all(word in text for word in words):
+        return text
+    pattern = _FOLD.join(map(re.escape, words))
+    return re.sub(pattern, lambda match: re.sub(r"\S.*", MASK, match[0]), text)
 
 
 def _hide_base64(word: str, depth: int) -> str:

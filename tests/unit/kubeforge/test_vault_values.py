@@ -184,3 +184,15 @@ def test_logs_and_support_bundles_hide_values(tmp_path):
     run_logs.hide_vault_values(file)
     for text in (log.getvalue(), file.read_text(), redaction.Scrubber([])(PASSWORD)):
         assert_hidden(text)
+
+
+@pytest.mark.parametrize("style", [None, "'", '"'])
+@pytest.mark.parametrize("embed", [str, json.dumps])
+def test_value_that_yaml_has_folded_is_hidden(style, embed):
+    """Helm's `toYaml` breaks long values at their spaces."""
+    value = f"host={'db.' * 25}example password=Xq7 options={'o' * 80} key=Zk9"
+    vault_values.add([value])
+    text = embed(yaml.safe_dump({"database": {"dsn": value, "pool": "large"}}, default_style=style))
+    shown = vault_values.hide(text)
+    assert_hidden(shown)
+    assert "large" in shown and shown.count("\n") == text.count("\n")
