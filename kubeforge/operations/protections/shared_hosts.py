@@ -62,13 +62,15 @@ def _borrowed(plan: Plan, settings: GatewaySettings) -> Iterator[tuple[str, str,
         {host: name for name, host in host_certificates.by_server_name(item, https, default)}
         for item in (unrestricted, plan)
     )
-    for host in plan.host_users.get("", {}):
+    for host, users in plan.host_users.get("", {}).items():
         old, new = (
             names.get(host, names.get(hosts.wildcard_for(host), default)) for names in (before, after)
         )
         if old != new == default:
-            namespace = server_names.certificate_namespace(old)
-            yield host, namespace, f"would lose the certificate of the namespace {namespace}"
+            namespace, wildcard = server_names.certificate_namespace(old), hosts.wildcard_for(host)
+            # The certificate is for a wildcard, and that name can have another owner than the host.
+            name = wildcard if host not in before and namespace in users else host
+            yield name, namespace, f"would lose the certificate of the namespace {namespace}"
     ingress_hosts = {site.host for site in plan.sites}
     for frontend in plan.frontends:
         if frontend.public not in (80, 443, *settings.ports):

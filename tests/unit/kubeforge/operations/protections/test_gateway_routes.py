@@ -67,3 +67,17 @@ def test_backend_tls_policy_for_a_missing_port_closes_the_service_and_is_named_f
     (problem,) = findings.problems
     assert "BackendTLSPolicy default/tls" in problem and "has no port typo" in problem
     assert not any(backend.source for backend in routes.compile(GatewaySettings()).plan.backends)
+
+
+def test_wildcard_certificate_below_another_namespaces_wildcard_host_needs_its_own_exception():
+    inner = gateways.ingress("inner", "www.shop.example", {"/": "a"}, namespace="shop")
+    inner["spec"]["tls"] = [{"hosts": ["*.shop.example"], "secretName": "tls"}]
+    routes = Routes(
+        classes=[],
+        ingresses=[gateways.ingress("outer", "*.example", {"/": "a"}, namespace="infra"), inner],
+        services={},
+        secrets={ObjectKey("shop", "tls"): gateways.tls_secret(gateways.create_ca().pair)},
+    )
+    settings = shared_hosts.check(routes, GatewaySettings(), Findings())
+    shared_hosts.check(routes, settings, again := Findings())
+    assert again == Findings() and settings.host_namespaces["*.shop.example"] == ("shop",)
