@@ -53,7 +53,7 @@ def run_down(cluster, monkeypatch, fact_lines):
 
 def reset_node(cluster, *, force=False):
     inventory, state = cluster
-    member = members.from_machine(inventory, inventory.machine("node1"))
+    member = members.from_machine(inventory, inventory.find_machine("node1"))
     clearance = destruction.Clearance(destruction.Verdict())
     return membership._reset_machines(inventory, state, [member], clearance, lambda *_: None, force=force)
 
@@ -62,7 +62,7 @@ def reset_node(cluster, *, force=False):
 def test_down_refuses_a_machine_of_another_cluster(cluster, playbooks, monkeypatch, fact_lines):
     assert run_down(cluster, monkeypatch, fact_lines) != 0
     assert playbooks == []
-    assert (cluster[1].pki / "ca.key").exists()
+    assert (cluster[1].pki_dir / "ca.key").exists()
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_down_resets_the_clusters_own_machines(cluster, playbooks, monkeypatch, 
 def test_down_keeps_the_state_if_a_reset_fails(cluster, playbooks, monkeypatch):
     monkeypatch.setattr(converge, "play", failing_playbook)
     assert run_down(cluster, monkeypatch, MEMBER) != 0
-    assert (cluster[1].pki / "ca.key").exists()
+    assert (cluster[1].pki_dir / "ca.key").exists()
 
 
 def test_down_keeps_and_names_the_target_of_a_symlinked_state_directory(
@@ -146,7 +146,7 @@ def test_remove_continues_after_a_failed_reset_only_with_force(cluster, playbook
 
 def test_remove_refuses_the_last_datastore_member_even_with_force(cluster, playbooks, monkeypatch):
     inventory, state = cluster
-    member = members.from_machine(inventory, inventory.machine("node1"))
+    member = members.from_machine(inventory, inventory.find_machine("node1"))
     monkeypatch.setattr(members, "read", lambda state: {"node1": member})
     with pytest.raises(errors.VerifyError, match="would lose all of the cluster's data"):
         membership.remove_machines(inventory, state, [member], lambda *_: None, force=True)
