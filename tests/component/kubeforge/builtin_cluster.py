@@ -98,3 +98,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield instance
     finally:
         launcher.close()
+
+
+def pod_spec(memory: str = "0", **fields: str) -> dict[str, Any]:
+    container = {"name": "main", "image": "app", "resources": {"requests": {"memory": memory}}}
+    return {"containers": [container], **fields}
+
+
+def create(cluster: Cluster, path: str, name: str, **fields: Any) -> None:
+    response = cluster.admin.post(path, {"metadata": {"name": name}, **fields})
+    assert response.status in (201, 409), response.body

@@ -4,11 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime
-import os
-import shutil
-import signal
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -27,102 +22,19 @@ from kubeforge.state import local as states
 from kubeforge.workflows import preparation
 from kubeforge.workflows.context import Context, Outcome
 from kubeforge.workflows.plan import stage as plan
-from tests.component.netns import Namespace, Namespaces, query_server
+from tests.component.kubeforge.firewall_machines import (
+    ELSEWHERE,
+    METADATA,
+    PODS,
+    PODS_IPV6,
+    ROLE,
+    Machines,
+    reachable_addresses,
+)
+from tests.component.netns import Namespaces, query_server
 from tests.support.ssh_server import SshServer
 from tests.support.ufw import stock_ufw
 from tests.support.waiting import eventually
-
-_ROLE = Path(__file__).parents[3] / "roles/base"
-_PODS, _PODS_IPV6 = "10.244.1.0/24", "fd00:1::/64"
-_PROGRAMS = ("nft", "iptables", "iptables-restore", "ip6tables", "ip6tables-restore")
-METADATA = ("169.254.169.254", "168.63.129.16", "100.100.100.200", "fd00:ec2::254", "fd20:ce::254")
-"""Where AWS, Azure, Google and others, Azure, Alibaba, AWS and Google have it."""
-ELSEWHERE = ("192.0.2.1", "2001:db8::1")
-
-
-class Machines:
-    """A node, one of its pods, and the external network that both reach."""
-
-    def __init__(self, namespaces: Namespaces, directory: Path) -> None:
-        self.node, self.cloud = namespaces.add("node"), namespaces.add("cloud")
-        self.node.ip(
-            f"link add eth0 type veth peer name eth0 netns {self.cloud.name}",
-            "link add cni0 type bridge",
-            "addr add 198.51.100.1/24 dev eth0",
-            "addr add fd00:9::1/64 dev eth0 nodad",
-            "addr add 10.244.1.1/24 dev cni0",
-            "addr add fd00:1::1/64 dev cni0 nodad",
-            "link set eth0 up",
-            "link set cni0 up",
-            "route add default via 198.51.100.2",
-            "route add default via fd00:9::2",
-        )
-        self.cloud.ip(
-            "addr add 198.51.100.2/24 dev eth0",
-            "addr add fd00:9::2/64 dev eth0 nodad",
-            "link set eth0 up",
-            f"route add {_PODS} via 198.51.100.1",
-            f"route add {_PODS_IPV6} via fd00:9::1",
-            *(f"addr add {address} dev lo" for address in (*METADATA, *ELSEWHERE)),
-        )
-        self.node.exec("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
-        self.pod = namespaces.pod(self.node, "pod", "10.244.1.5", "10.244.1.1", "fd00:1::5", "fd00:1::1")
-        for port in (53, 80):
-            namespaces.serve(self.cloud, port, "cloud")
-        for port in (22, 6443, 10250):
-            namespaces.serve(self.node, port, "node")
-        # The program must not see a firewalld of this computer.
-        bin_dir = directory / "bin"
-        bin_dir.mkdir()
-        for name in _PROGRAMS:
-            (bin_dir / name).symlink_to(shutil.which(name) or name)
-        source = (_ROLE / "files/firewall.py").read_text()
-        (directory / "firewall.py").write_text(source.replace("/etc/firewalld", str(directory / "firewalld")))
-        self._configuration = directory / "firewall.json"
-        self._command = (
-            "env",
-            f"PATH={bin_dir}",
-            sys.executable,
-            "-IS",
-            str(directory / "firewall.py"),
-            str(self._configuration),
-        )
-
-    def firewall(self, action: str, **variables: object) -> str:
-        settings = {
-            **yaml.safe_load((_ROLE / "defaults/main.yml").read_text()),
-            "base_firewall_groups": {"machines": ["198.51.100.9"], "pods": [_PODS, _PODS_IPV6]},
-            "base_firewall_rules": [
-                {"protocol": "tcp", "ports": "6443", "sources": ["machines", "pods"], "public": True},
-                {"protocol": "tcp", "ports": "10250", "sources": ["machines", "pods"]},
-                {"protocol": "icmp", "sources": ["machines", "pods"]},
-                {"protocol": "112", "sources": ["machines"]},
-                {"protocol": "all", "sources": ["pods"], "destination": "10.96.0.0/12"},
-            ],
-            "base_firewall_pods": f"{_PODS},{_PODS_IPV6}",
-            **variables,
-        }
-        template = jinja2.Template((_ROLE / "templates/firewall.json.j2").read_text(), trim_blocks=True)
-        self._configuration.write_text(template.render(settings))
-        return self.node.exec(*self._command, action)
-
-    def iptables(self, *rules: str) -> None:
-        for rule in rules:
-            self.node.exec("iptables", *rule.split())
-
-    def open_ports(self, client: Namespace) -> list[int]:
-        return [port for port in (22, 6443, 10250) if reachable_addresses(client, "198.51.100.1", port=port)]
-
-    @contextlib.contextmanager
-    def watching(self) -> Iterator[None]:
-        """Runs the unit's main process, with a short period."""
-        script = (*self._command, "watch", "0.1")
-        process = subprocess.Popen(["ip", "netns", "exec", self.node.name, *script], start_new_session=True)
-        try:
-            yield
-        finally:
-            os.killpg(process.pid, signal.SIGTERM)
-            process.wait(10)
 
 
 @pytest.fixture
@@ -134,25 +46,11 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         instance.close()
 
 
-def reachable_addresses(space: Namespace, *addresses: str, port: int = 80) -> list[str]:
-    def try_all() -> list[str]:
-        reachable = []
-        for address in addresses:
-            try:
-                query_server(address, port, timeout=1)
-            except OSError:
-                continue
-            reachable.append(address)
-        return reachable
-
-    return space.call(try_all)
-
-
 def test_firewall_blocks_the_metadata_service_for_pods(machines: Machines) -> None:
     # Interfaces take a moment until they have IPv6.
     eventually(lambda: reachable_addresses(machines.pod, *METADATA) == [*METADATA], "the pod reaches all")
     for _ in range(2):  # as after a restart of the unit
-        machines.firewall("start", base_firewall_without_metadata=f"{_PODS},{_PODS_IPV6}")
+        machines.firewall("start", base_firewall_without_metadata=f"{PODS},{PODS_IPV6}")
     assert reachable_addresses(machines.pod, *METADATA, *ELSEWHERE) == [*ELSEWHERE]
     assert reachable_addresses(machines.pod, *METADATA, port=53) == [*METADATA]
     assert reachable_addresses(machines.node, *METADATA) == [*METADATA]
@@ -176,7 +74,7 @@ def test_firewall_rules_are_restored_after_a_flush(machines: Machines) -> None:
     def rules() -> list[str]:
         return sorted(machines.node.exec("nft", "--stateless", "list", "ruleset").splitlines())
 
-    machines.firewall("start", base_firewall_without_metadata=f"{_PODS},{_PODS_IPV6}")
+    machines.firewall("start", base_firewall_without_metadata=f"{PODS},{PODS_IPV6}")
     before = rules()
     with machines.watching():
         for damage in (
@@ -223,7 +121,7 @@ def test_administrators_firewall_rules_take_precedence_also_when_added_later(mac
     machines.firewall("start")
     assert machines.open_ports(machines.cloud) == []
     with machines.watching():
-        machines.iptables(f"-A INPUT -s {_PODS} {_REJECT}")
+        machines.iptables(f"-A INPUT -s {PODS} {_REJECT}")
         eventually(lambda: machines.open_ports(machines.pod) == [], "the new rule applies")
 
 
@@ -359,7 +257,7 @@ def role_variables(directory: Path, plugin: str) -> dict[str, object]:
     path = directory / "inventory.yml"
     path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": settings}, "children": groups}}))
     inventory = load.load(path)
-    template = yaml.safe_load((_ROLE.parents[1] / "playbooks/group_vars/all.yml").read_text())
+    template = yaml.safe_load((ROLE.parents[1] / "playbooks/group_vars/all.yml").read_text())
     pods = jinja2.Template(template["base_firewall_pods"]).render(
         network_plugins.ansible_variables(inventory.settings),
         kubeforge_pod_networks=jinja2.Template(template["kubeforge_pod_networks"]).render(
@@ -390,7 +288,7 @@ def test_pod_traffic_of_every_cni_plugin_passes_stock_ufw(machines, tmp_path, pl
             f"addr add {own} peer {remote} dev tunnel",
             "link set tunnel up",
         )
-    machines.cloud.ip(f"route replace {_PODS} via 10.244.0.1")
+    machines.cloud.ip(f"route replace {PODS} via 10.244.0.1")
     assert machines.pod.call(lambda: query_server("10.244.0.2", 80)) == ["cloud", "10.244.1.5"]
 
 
@@ -435,7 +333,7 @@ def test_blocking_spoofed_sources_does_not_restrict_the_api_port(machines):
 
 def test_up_warns_about_a_lockout_on_machines_that_it_installs_or_upgrades(machines, tmp_path, monkeypatch):
     machines.iptables(f"-A INPUT {_OFFICE} -j ACCEPT", "-P INPUT DROP")
-    inventory = load.load(_ROLE.parents[1] / "inventories/single.yml")
+    inventory = load.load(ROLE.parents[1] / "inventories/single.yml")
     notes: list[str] = []
     reporter = progress.SilentReporter()
     monkeypatch.setattr(reporter, "note", notes.append)
@@ -454,7 +352,7 @@ def test_up_warns_about_a_lockout_on_machines_that_it_installs_or_upgrades(machi
 
 def test_plan_warns_about_a_lockout_through_ssh(machines, tmp_path):
     machines.iptables(f"-A INPUT {_OFFICE} -j ACCEPT", "-P INPUT DROP")
-    inventory = load.load(_ROLE.parents[1] / "inventories/single.yml")
+    inventory = load.load(ROLE.parents[1] / "inventories/single.yml")
     with contextlib.closing(SshServer({}, login=f"ip netns exec {machines.node.name} {{}}")) as server:
         variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
         machine = msgspec.structs.replace(inventory.machines[0], variables=variables)
@@ -470,7 +368,7 @@ def test_unmanaged_firewall_is_not_changed(machines):
 
 def test_legacy_firewall_role_variables_still_open_ports(machines):
     machines.iptables("-A INPUT -j REJECT")
-    released = {"base_firewall_sources": [_PODS], "base_firewall_port": 6443}
+    released = {"base_firewall_sources": [PODS], "base_firewall_port": 6443}
     machines.firewall("start", base_firewall_rules=[], base_firewall_groups={}, **released)
     assert (machines.open_ports(machines.cloud), machines.open_ports(machines.pod)) == (
         [6443],

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.component.kubeforge.test_firewall import ELSEWHERE, Machines, reachable_addresses
+from tests.component.kubeforge.firewall_machines import ELSEWHERE, Machines, reachable_addresses
 from tests.component.netns import Namespaces
 from tests.support.ufw import stock_ufw
 from tests.support.waiting import eventually

@@ -11,7 +11,7 @@ import yaml
 
 from kubeforge.stages.preflight import facts, moved_data
 from kubeforge.workflows.decisions import consent, node_defaults
-from tests.component.kubeforge.builtin_cluster import Cluster
+from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
 
 _GIB = 2**30
@@ -25,16 +25,6 @@ def refusal(cluster: Cluster, settings: dict[str, Any], reported: str, **worker:
     refusals = node_defaults.find_refusals(inventory, state, {"w1": facts.parse(installed)}, None)
     consent.require(refusals, consent.Consent(downtime=True))
     return "\n".join(f"{item.error.message}\n{item.error.hint}" for item in refusals)
-
-
-def pod_spec(memory: str = "0", **fields: str) -> dict[str, Any]:
-    container = {"name": "main", "image": "app", "resources": {"requests": {"memory": memory}}}
-    return {"containers": [container], **fields}
-
-
-def create(cluster: Cluster, path: str, name: str, **fields: Any) -> None:
-    response = cluster.admin.post(path, {"metadata": {"name": name}, **fields})
-    assert response.status in (201, 409), response.body
 
 
 def test_defaults_that_would_break_pods_are_refused_with_the_lines_to_add(cluster: Cluster) -> None:

@@ -11,9 +11,8 @@ from control_plane.api import node_storage
 from control_plane.client import rest
 from kubeforge import api_session, errors
 from kubeforge.stages.verify import local_volume, machine_paths
-from tests.component.kubeforge.builtin_cluster import Cluster
+from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
-from tests.component.kubeforge.test_node_defaults import create, pod_spec
 
 _NAMESPACE = "/api/v1/namespaces/default"
 _JOB = "/apis/batch/v1/namespaces/default/jobs/volume"
