@@ -67,9 +67,9 @@ def _borrowed(plan: Plan, settings: GatewaySettings) -> Iterator[tuple[str, str,
             names.get(host, names.get(hosts.wildcard_for(host), default)) for names in (before, after)
         )
         if old != new == default:
-            namespace, wildcard = server_names.certificate_namespace(old), hosts.wildcard_for(host)
-            # The certificate is for a wildcard, and that name can have another owner than the host.
-            name = wildcard if host not in before and namespace in users else host
+            namespace = server_names.certificate_namespace(old)
+            # One of the host's users loses only a certificate for a wildcard that has another owner.
+            name = hosts.wildcard_for(host) if namespace in users else host
             yield name, namespace, f"would lose the certificate of the namespace {namespace}"
     ingress_hosts = {site.host for site in plan.sites}
     for frontend in plan.frontends:

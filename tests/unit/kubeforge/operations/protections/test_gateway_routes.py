@@ -1,5 +1,7 @@
 """What host ownership and closed routes mean for the Gateways of an existing cluster."""
 
+import msgspec
+
 from control_plane.api.meta import ObjectKey
 from kubeforge.config.gateway import GatewaySettings
 from kubeforge.operations.protections import closed_routes, shared_hosts
@@ -81,3 +83,14 @@ def test_wildcard_certificate_below_another_namespaces_wildcard_host_needs_its_o
     settings = shared_hosts.check(routes, GatewaySettings(), Findings())
     shared_hosts.check(routes, settings, again := Findings())
     assert again == Findings() and settings.host_namespaces["*.shop.example"] == ("shop",)
+
+    https = listener(
+        "https", 443, "HTTPS", hostname="*.shop.example", tls={"certificateRefs": [{"name": "tls"}]}
+    )
+    secrets = routes.secrets | {ObjectKey("infra", "tls"): routes.secrets[ObjectKey("shop", "tls")]}
+    routes = msgspec.structs.replace(
+        routes_of(gateway(https, namespace="infra"), secrets=secrets), ingresses=[inner]
+    )
+    settings = shared_hosts.check(routes, GatewaySettings(), Findings())
+    shared_hosts.check(routes, settings, again := Findings())
+    assert again == Findings() and settings.host_namespaces["*.shop.example"] == ("infra", "shop")
