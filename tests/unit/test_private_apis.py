@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.apiserver.server import deferred_verification, tls
+from control_plane.apiserver.server import deferred_verification
 from control_plane.lib.tls import chain as tls_chain
 from control_plane.lib.tls import peer_certificate
+from control_plane.lib.tls import records as tls_records
 
 ROOT = Path(__file__).resolve().parents[2]
 #: Each name, and for a callable its first parameters.
@@ -116,7 +117,7 @@ def test_private_ssl_object_supports_read_write_and_peer_chain():
     client.check_hostname, client.verify_mode, client.sslobject_class = (
         False,
         ssl.CERT_NONE,
-        tls._DirectSSLObject,
+        tls_records.DirectSSLObject,
     )
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_end, server_end = (
