@@ -33,6 +33,8 @@ SYSTEM = (
 )
 #: What the machine was like before KubeForge changed it. The comparison after `down` shows that it is right.
 HISTORY = tuple(f"/var/lib/kubeforge/{name}" for name in ("originals", "packages", "sysctls", "*services"))
+#: The kubelet creates this on whichever node gets the test volume of `up`.
+TEST_VOLUME = ("/var/lib/kubelet/plugins/kubernetes.io",)
 #: Only the existence of these directories is compared.
 DATA = (
     *(
@@ -88,7 +90,7 @@ def name_of(lookup, number):
 
 
 def describe_tree(path, state):
-    if matches(path, SYSTEM + HISTORY):
+    if matches(path, SYSTEM + HISTORY + TEST_VOLUME):
         return
     try:
         info = os.lstat(path)
