@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge import errors
-from kubeforge.config import providers
-from kubeforge.stages.bundle import python_dependencies
+from kubeforge.config import providers, software
+from kubeforge.stages.bundle import cpython, python_dependencies
 
 ROOT = Path(__file__).parents[1]
 DIRECTORY = ROOT / "requirements"
@@ -42,9 +42,6 @@ def requirements_by_lock_file(project: Mapping[str, Any]) -> dict[str, list[str]
     }
 
 
-wanted = requirements_by_lock_file  # The released name.
-
-
 def main() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = itertools.chain.from_iterable(project["optional-dependencies"].values())
@@ -64,6 +61,13 @@ def main() -> None:
         )
         (DIRECTORY / f"{name}.txt").write_text(f"# Written by `make lock`.\n{locked}")
     combined_lock.unlink()
+    write_python_pins()
+
+
+def write_python_pins() -> None:
+    for architecture in software.ARCHITECTURES:
+        pins = "".join(f"{item.sha256}  {item.path}\n" for item in cpython.newest(architecture).packages)
+        (DIRECTORY / f"python-{architecture}.txt").write_text(f"# Written by `make lock`.\n{pins}")
 
 
 def _compile_requirements(requirements: str, *options: str) -> str:
@@ -77,7 +81,7 @@ def _compile_requirements(requirements: str, *options: str) -> str:
         "--no-annotate",
         "--upgrade",
     ]
-    command += ["--universal", "--python-version", "3.11", *options]
+    command += ["--universal", "--python-version", cpython.VERSION, *options]
     result = subprocess.run(
         command, input=requirements, capture_output=True, text=True, check=False, cwd=ROOT
     )

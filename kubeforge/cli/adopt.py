@@ -13,7 +13,6 @@ import msgspec
 import typer
 
 from kubeforge import errors
-from kubeforge.config import hardening
 from kubeforge.cli import common, init_from, upstream_options
 from kubeforge.config import hardening
 from kubeforge.inventory import load, model

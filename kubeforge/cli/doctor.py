@@ -26,7 +26,6 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
     try:
         air_gap.require_complete(cluster_inventory)
         facts_by_machine = _run_preflight_checks(cluster_inventory, state)
-        _require_usable_python(facts_by_machine)
         air_gap.require_machines(cluster_inventory, facts_by_machine)
     except (errors.MachineError, errors.BundleError) as error:
         if form is output.Format.JSON:
@@ -44,12 +43,6 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
     else:
         _print_facts_table(cluster_inventory, facts_by_machine)
         common.print_lines(f"Warning: {warning}" for warning in warnings)
-
-
-def _require_usable_python(facts_by_machine: dict[str, facts.Facts]) -> None:
-    """Raises: errors.MachineError. `up` does not stop for this, because it is the repair."""
-    if names := [name for name, found in facts_by_machine.items() if found.python_problem]:
-        raise errors.MachineError([f"{name}: {facts_by_machine[name].python_problem}" for name in names])
 
 
 def _run_preflight_checks(
@@ -126,7 +119,7 @@ def _end_of_life_warnings(inventory: model.Inventory, facts_by_machine: dict[str
 
 def _print_facts_table(cluster_inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts]) -> None:
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
-    for heading in ("MACHINE", "SYSTEM", "CPU", "CPUS", "MEMORY", "DISK FREE", "PYTHON", "PASSED"):
+    for heading in ("MACHINE", "SYSTEM", "CPU", "CPUS", "MEMORY", "DISK FREE", "PACKAGES", "PASSED"):
         output_table.add_column(heading, no_wrap=True)
     for name, machine_facts in facts_by_machine.items():
         output_table.add_row(
@@ -136,7 +129,7 @@ def _print_facts_table(cluster_inventory: model.Inventory, facts_by_machine: dic
             str(machine_facts.cpus),
             f"{machine_facts.memory / checks.GIB:.1f} GiB",
             f"{machine_facts.disk / checks.GIB:.1f} GiB",
-            machine_facts.python_version + (" (bundled)" if machine_facts.uses_base_tree else ""),
+            "bundled" if machine_facts.uses_base_tree else "distribution",
             text.Text("yes", "green"),
         )
     common.console.print(output_table, soft_wrap=True)

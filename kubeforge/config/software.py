@@ -126,6 +126,8 @@ class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
     packages on Debian and Ubuntu, and the bundled ones elsewhere."""
     debian_mirror: str = ""
     """The URL of the Debian mirror from which the admin host takes the bundled packages and restic."""
+    conda_mirror: str = ""
+    """The URL of the conda-forge mirror from which the admin host takes [Python](software.md#python)."""
 
 
 class Release(msgspec.Struct, frozen=True, order=True):
@@ -191,6 +193,8 @@ def validate_settings(settings: SoftwareSettings) -> Problems:
         yield ("mirror",), "expected a directory, or an http or https URL without credentials"
     if not re.fullmatch(r"(https?://[^/@\s]+/\S+)?", settings.debian_mirror):
         yield ("debian_mirror",), "expected a URL without credentials, like http://mirror.example.com/debian"
+    if not re.fullmatch(r"(https?://[^/@\s]+/\S+)?", settings.conda_mirror):
+        yield ("conda_mirror",), "expected a URL without credentials, like https://example.com/conda-forge"
     if settings.source == "distribution" and settings.versions != Versions():
         yield ("versions",), "the distribution decides the versions; set source: upstream, or remove this"
     if parse_version(settings.versions.etcd)[:2] not in etcd_versions():

@@ -34,6 +34,7 @@ _ADMIN_HOST_SETTINGS = (
     "libvirt.image",
     "libvirt.uri",
     "software.air_gap",
+    "software.conda_mirror",
     "software.debian_mirror",
     "software.mirror",
 )

@@ -28,6 +28,7 @@ from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.volumes import listing as volume_listing
 from kubeforge.stages.addons import dns_policies, report
 from kubeforge.stages.base_tree import stage as base_tree
+from kubeforge.stages.bundle import cpython
 from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.provision import stage as provisioning
@@ -149,9 +150,6 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         if datastore_problems or (api.problem and (has_known_cause or etcd))
         else list(diagnosis.service_problems(services, has_api=not api.problem))
     )
-    problems[:0] = (
-        f"{name}: {machine.python_problem}" for name, machine in statuses.items() if machine.python_problem
-    )
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
         problems += api.stranded.problems
@@ -208,6 +206,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *backup_report.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
             *base_tree.update_notes(inventory, state, now),
+            *cpython.update_notes(inventory.settings.software, state, now),
         ),
     )
     return _without_refused_advice(status) if progress else status

@@ -13,7 +13,7 @@ from kubeforge.operations import adoption_status, service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
-from kubeforge.stages.preflight import datastore_state, interpreter
+from kubeforge.stages.preflight import datastore_state
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
 from kubeforge.state import local as states
@@ -39,7 +39,6 @@ class MachineStatus(msgspec.Struct, frozen=True):
     etcd: etcd_health.Report | None = None
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
-    python_problem: str = ""
     datastore: datastore_state.State | None = None
 
 
@@ -50,7 +49,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         inventory, machine, adoption_status.read_progress(state)
     )
     script = f"{_unit_states_command(units, unconverted)}\n{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
-    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{interpreter.SCRIPT}{expiry_report.SCRIPT}"
+    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
         script += f"\n{etcd_health.SCRIPT}"
@@ -74,7 +73,6 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         etcd=etcd_health.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
-        python_problem=interpreter.describe_problem(lines),
         datastore=datastore_state.parse(lines) if is_control_plane else None,
     )
 

@@ -7,17 +7,14 @@ import shutil
 from collections.abc import Callable
 
 from kubeforge import errors, fan_out
-from kubeforge.config import cloud
-from kubeforge.inventory import clouds, members, model
-from kubeforge.stages.base_tree import contents
-from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
+from kubeforge.inventory import members, model
+from kubeforge.stages.bundle import cpython, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, backups, programs
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.local import apt_sources, host, image
+from kubeforge.stages.provision.local import host, image
 from kubeforge.stages.software import stage as releases
 from kubeforge.state import encryption, volume_keys
 from kubeforge.state import local as states
@@ -80,31 +77,10 @@ def fill_cache(
 ) -> None:
     """Build what new machines will need, without installing anything on this computer."""
     settings, architectures = inventory.settings, sorted(releases.expected_architectures(inventory))
-    if not (python := _expected_python_version(inventory, state)):
-        bundle.build_images(architectures, settings.images, progress)
-        return
-    targets = [python_dependencies.Target(python, arch) for arch in architectures]
-    bundles = bundle.run(targets, settings.images, state, progress, extras=inventory.node_extras)
+    pythons = cpython.choose_locks(settings.software, state, architectures).values()
+    mirror, extras = settings.software.conda_mirror, inventory.node_extras
+    bundles = bundle.run(pythons, settings.images, state, progress, extras=extras, conda_mirror=mirror)
     if settings.provider == "local":
         has_workers = len(inventory.cluster) > len(inventory.control_plane)
         for built in bundles.values():
             programs.prebuild_archives(built.folder, for_workers=has_workers)
-
-
-def _expected_python_version(inventory: model.Inventory, state: states.ClusterState) -> str:
-    """Return the Python version of the new machines, or an empty string if they boot a custom image."""
-    settings = inventory.settings
-    if settings.software.system_packages == "bundled":
-        return contents.PYTHON_VERSION
-    if settings.provider == "local":
-        release = apt_sources.RELEASES[settings.local.release]
-        return supported_systems.PYTHON_VERSIONS[release.distribution.id, release.version]
-    if settings.provider == "libvirt":
-        return "" if settings.libvirt.image else supported_systems.PYTHON_VERSIONS["debian", "13"]
-    if settings.cloud.image or any(pool.image for pool in settings.cloud.pools):
-        return ""
-    outputs = clouds.read_outputs(state)
-    version = settings.cloud.debian_release or (
-        outputs.debian_release if outputs else cloud.NEW_CLUSTER_RELEASE
-    )
-    return supported_systems.PYTHON_VERSIONS["debian", str(version)]

@@ -113,7 +113,7 @@ STAGES = (
         "bundle",
         preparation.provide_bundles,
         lambda outcome: ", ".join(
-            sorted({node_bundle.target.name for node_bundle in outcome.bundles.values()})
+            sorted({node_bundle.architecture for node_bundle in outcome.bundles.values()})
         ),
     ),
     Stage(

@@ -13,7 +13,7 @@ from kubeforge.operations.membership import credentials
 from kubeforge.operations.upgrade import lasting_changes
 from kubeforge.stages import admin_host
 from kubeforge.stages.addons import sources as addon_sources
-from kubeforge.stages.bundle import air_gap, python_dependencies, scheduler_plugins
+from kubeforge.stages.bundle import air_gap, cpython, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible
 from kubeforge.stages.pki import stage as pki
@@ -209,21 +209,24 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
 
 def build_bundles(context: Context, outcome: Outcome) -> Outcome:
     """Build the bundles that let nodes install offline."""
-    target_by_machine, store = node_targets(outcome), air_gap.store_for(outcome.inventory)
-    bundles_by_target = bundle.run(
-        list(target_by_machine.values()),
+    software, store = outcome.inventory.settings.software, air_gap.store_for(outcome.inventory)
+    architectures = {machine.name: outcome.facts[machine.name].arch for machine in outcome.inventory.cluster}
+    pythons = cpython.choose_locks(software, context.state, set(architectures.values()))
+    bundles = bundle.run(
+        (pythons | outcome.software.pythons).values(),
         outcome.inventory.settings.images,
         context.state,
         lambda text: context.reporter.step("", text),
         extras=outcome.inventory.node_extras,
         store=store,
+        conda_mirror=software.conda_mirror,
     )
     settings, inventory_dir = outcome.inventory.settings.scheduler, outcome.inventory.path.parent
     scheduler_plugins.run(
         settings, inventory_dir, context.state, lambda text: context.reporter.step("", text), store
     )
     return update_outcome(
-        outcome, bundles={name: bundles_by_target[target] for name, target in target_by_machine.items()}
+        outcome, bundles={name: bundles[architecture] for name, architecture in architectures.items()}
     )
 
 
@@ -233,14 +236,3 @@ def provide_bundles(context: Context, outcome: Outcome) -> Outcome:
         outcome = build_bundles(context, outcome)
     installing.result()
     return outcome
-
-
-def node_targets(outcome: Outcome) -> dict[str, python_dependencies.Target]:
-    """Return each node's Python and CPU."""
-    facts_by_name = outcome.facts
-    return {
-        machine.name: python_dependencies.Target(
-            facts_by_name[machine.name].python_version, facts_by_name[machine.name].arch
-        )
-        for machine in outcome.inventory.cluster
-    }

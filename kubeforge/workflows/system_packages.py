@@ -11,6 +11,7 @@ from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.base_tree import machines
 from kubeforge.stages.base_tree import stage as base_trees
+from kubeforge.stages.bundle import cpython
 from kubeforge.stages.preflight import facts
 from kubeforge.state import identity
 from kubeforge.state import local as states
@@ -62,13 +63,17 @@ def install(context: Context, outcome: Outcome) -> None:
 
 
 def finish(context: Context, outcome: Outcome) -> None:
-    """Lock the trees of a verified cluster, and remove those that it no longer uses."""
+    """Lock the trees and the Python of a verified cluster, and remove the trees that it no longer uses."""
 
     def prune(machine: model.Machine) -> None:
         found = outcome.facts[machine.name]
         location = outcome.software.base_trees[found.arch].location if found.uses_base_tree else ""
         machines.prune(machine, context.state.known_hosts, location)
 
+    if not {"converge", "upgrade"}.isdisjoint(outcome.stages) and cpython.write_locks(
+        context.state, outcome.software.pythons
+    ):
+        context.state.publish()
     if "converge" in outcome.stages:
         locks, current = outcome.software.base_trees, base_trees.read_locks(context.state)
         if (wanted := locks if context.scope.limit is None else current | locks) != current:

@@ -48,7 +48,6 @@ base_units: "{{ kubeforge_units + kubeforge_announcer_units + ['kube-network-bir
 base_identity: "{{ kubeforge_identity | default({}) }}"
 
 python_services_bundle: "{{ kubeforge_bundle_dir }}"
-python_services_python: "{{ (lookup('file', kubeforge_bundle_dir ~ '/manifest.json') | from_json).target.python }}"
 # Only the scheduler and the autoscaler import NumPy, which is half of the bundle.
 python_services_omitted_packages: "{{ [] if kubeforge_is_control_plane else ['numpy'] }}"
 python_services_users: "{{ kubeforge_own_features | selectattr('user', 'defined') | map(attribute='user') | list }}"

@@ -253,9 +253,7 @@ def render_config(
     """Renders keepalived's configuration, with track files in ``folder`` and one link per IP family."""
     link_by_family = {":" in link.address: link for link in links}
     # keepalived disables a script if a directory on its path is a symlink or is not root's, as /opt may be.
-    python = (
-        "/usr/bin/python3" if sys.base_prefix == "/usr" else f"/usr/bin/env {sys.base_prefix}/bin/python3"
-    )
+    python = f"/usr/bin/env {sys.executable}"
     parts = [
         f"""# Written by kube-network from the Services of type LoadBalancer; changes here are lost.
 global_defs {{

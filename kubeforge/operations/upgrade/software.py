@@ -12,6 +12,7 @@ from kubeforge.inventory import upstream as selection
 from kubeforge.operations.upgrade import api_usage, etcd, kubernetes_version, upgrade
 from kubeforge.stages.base_tree import locations
 from kubeforge.stages.base_tree import stage as base_tree
+from kubeforge.stages.bundle import cpython
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.software import downloads, stage, switching, version_skew
 from kubeforge.state import identity
@@ -23,12 +24,13 @@ _NAMED_CHANGES = 3
 class Changes(msgspec.Struct, frozen=True):
     """The changes that need a particular order, or the user's confirmation.
 
-    `base_trees` has the bundled system packages by CPU architecture.
+    `base_trees` has the bundled system packages, and `pythons` the services' Python, by CPU architecture.
     """
 
     etcd_steps: tuple[etcd.Step, ...] = ()
     switch: switching.Switch = switching.Switch()
     base_trees: dict[str, base_tree.Lock] = {}
+    pythons: dict[str, cpython.Lock] = {}
 
 
 def prepare_software_changes(
@@ -97,7 +99,12 @@ def prepare_software_changes(
             for name, found in bundled.items()
         },
     )
-    return Changes(etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress), switch_plan, locks)
+    nodes = (facts_by_machine[item.name] for item in inventory.cluster if item.name in facts_by_machine)
+    pythons = cpython.choose_locks(
+        inventory.settings.software, state, {found.arch for found in nodes}, updates=updates_packages
+    )
+    etcd_steps = etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress)
+    return Changes(etcd_steps, switch_plan, locks, pythons)
 
 
 def _own_api_minors(

@@ -17,7 +17,7 @@ import msgspec
 
 from kubeforge import errors, paths
 from kubeforge.stages.base_tree import contents, debs
-from kubeforge.stages.bundle import cache, locations
+from kubeforge.stages.bundle import cache, downloads
 from kubeforge.stages.provision.local import apt_sources
 
 KEYS = ("04b54c3cdca79751b16bc6b5225629df75b188bd", "5e04a1e3223a19a20706e20f9904613d4cce68c6")
@@ -86,7 +86,7 @@ class Archive:
 
     def _get(self, url: str) -> bytes:
         try:
-            with locations.open_location(url, self._timeout) as source:
+            with downloads.open_location(url, self._timeout) as source:
                 content = source.read(_MAX_DOWNLOAD_BYTES + 1)
         except (OSError, ValueError, http.client.HTTPException) as error:
             if isinstance(error, urllib.error.HTTPError):

@@ -18,7 +18,6 @@ from kubeforge.stages.base_tree import build, contents, debian_archive, debs
 from kubeforge.stages.bundle import air_gap, cache
 from kubeforge.state import local as states
 
-PYTHON_VERSION = contents.PYTHON_VERSION
 UPDATE_COMMAND = "kubeforge up --packages"
 _LOCK_FILE, _KEPT_DIRECTORY = "system-packages.json", "system-packages"
 _MANIFEST = "manifest.json"

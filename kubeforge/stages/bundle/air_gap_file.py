@@ -36,13 +36,12 @@ _NAME_PART = re.compile(r"(?!\.\.?$)[A-Za-z0-9_.+~@%=,-]{1,255}")
 class Contents(msgspec.Struct, frozen=True, kw_only=True):
     """What a file was saved for.
 
-    `architectures` are the kernel's names, and `pythons` the versions of the machines. `admin_host` is a
+    `architectures` are the kernel's names. `admin_host` is a
     platform such as linux/amd64. `image_archives` has the member for each entry of `images.archives`.
     """
 
     version: str
     architectures: tuple[str, ...]
-    pythons: tuple[str, ...]
     admin_host: str
     admin_pythons: tuple[str, ...]
     image_archives: dict[str, str] = {}

@@ -17,27 +17,14 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-import msgspec
-
 from kubeforge import errors, paths
-from kubeforge.stages.bundle import pip_settings
+from kubeforge.stages.bundle import cpython, pip_settings
 
 _GLIBC_MINOR_VERSIONS = range(5, 29)
 """manylinux_2_5 to _2_28: the oldest supported system, Ubuntu 22.04, has glibc 2.35."""
 
 IGNORED_PATTERNS = ("__pycache__", "build", "dist", "*.egg-info", ".git", ".venv", ".pytest_cache")
 """Entries of a project directory that are not sources."""
-
-
-class Target(msgspec.Struct, frozen=True, order=True):
-    """A machine's Python (`3.11`) and CPU (`x86_64`, `aarch64`)."""
-
-    python: str
-    arch: str
-
-    @property
-    def name(self) -> str:
-        return f"py{self.python.replace('.', '')}-{self.arch}"
 
 
 def find_uv() -> str:
@@ -54,20 +41,17 @@ def find_uv() -> str:
     return path
 
 
-def resolve_requirements(requirements: Sequence[str], target: Target, lock: Path) -> str:
+def resolve_requirements(requirements: Sequence[str], arch: str, lock: Path) -> str:
     """Return a requirements file with every package pinned and hashed as in `lock`, which may have more.
 
     Raises: errors.BundleError, also for a package that is not in `lock`.
     """
     command = [find_uv(), "pip", "compile", "-", "--quiet", "--no-header", "--no-annotate"]
     command += ["--constraint", str(lock)]
-    # Any interpreter will do for reading wheels' metadata; uv would look for one of the target's version.
-    command += ["--only-binary", ":all:", "--python-version", target.python, "--python", sys.executable]
-    command += ["--python-platform", f"{target.arch}-manylinux_2_28"]
+    command += ["--only-binary", ":all:", "--python-version", cpython.VERSION, "--python", sys.executable]
+    command += ["--python-platform", f"{arch}-manylinux_2_28"]
     text = "\n".join(requirements) + "\n"
-    resolved_packages = _run_command(
-        command, f"resolving the nodes' packages for {target.name}", text
-    ).split()
+    resolved_packages = _run_command(command, f"resolving the nodes' packages for {arch}", text).split()
     hashes_by_package = _parse_lock_file(lock.read_text())
     if missing_packages := [package for package in resolved_packages if package not in hashes_by_package]:
         raise errors.BundleError(
@@ -82,13 +66,13 @@ def _parse_lock_file(lock: str) -> dict[str, str]:
     return {package: f"{package} \\\n{hashes}" for package, hashes in blocks}
 
 
-def download_wheels(locked: Path, directory: Path, target: Target) -> None:
+def download_wheels(locked: Path, directory: Path, arch: str) -> None:
     """Download the wheels that `locked` pins into `directory`.
 
     Raises: errors.BundleError.
     """
-    description = f"the nodes' packages for {target.name}"
-    download_for_platforms(locked, directory, target.python, linux_platforms(target.arch), description)
+    description = f"the nodes' packages for {arch}"
+    download_for_platforms(locked, directory, cpython.VERSION, linux_platforms(arch), description)
 
 
 def linux_platforms(arch: str) -> list[str]:

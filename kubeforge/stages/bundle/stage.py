@@ -1,6 +1,6 @@
-"""The stage that builds a bundle for each Python version and architecture among the nodes.
+"""The stage that builds a bundle for each architecture among the nodes.
 
-    bundle/<target>/wheels/*.whl  requirements.txt  images/*.tar  manifest.json
+    bundle/<architecture>/python.tar.gz  wheels/*.whl  requirements.txt  images/*.tar  manifest.json
 
 Parts with unchanged inputs come from the cache. `manifest.json` has a checksum for each file, for the whole
 (`bundle`) and for the Python part (`runtime`), which show machines whether they are up to date.
@@ -9,23 +9,27 @@ Parts with unchanged inputs come from the cache. `manifest.json` has a checksum 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
 
 from kubeforge import resources
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, images, native_encoder, python_dependencies, wheel
+from kubeforge.stages.bundle import cache, conda, cpython, images, native_encoder, python_dependencies, wheel
 from kubeforge.state import local as states
 
 Progress = Callable[[str], None]
+_PYTHON_ARCHIVE, _PYTHON_PREFIX = "python.tar.gz", "/opt/kubeforge/venv"
+_PYTHON_FORM = 1
+"""Part of the name of Python's directory. Raise it when the same packages give other files."""
 
 
 class Bundle(msgspec.Struct, frozen=True, kw_only=True):
-    """A target's directory and checksums. `images` has the name and tar file of each image."""
+    """An architecture's directory and checksums. `images` has the name and tar file of each image."""
 
-    target: python_dependencies.Target
+    architecture: str
     folder: Path
     checksum: str
     runtime: str
@@ -33,34 +37,25 @@ class Bundle(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run(
-    targets: Sequence[python_dependencies.Target],
+    pythons: Iterable[cpython.Lock],
     settings: ImageSettings,
     state: states.ClusterState,
     progress: Progress,
     *,
     extras: Sequence[str] = (),
     store: cache.Cache | None = None,
-) -> dict[python_dependencies.Target, Bundle]:
-    """Return a bundle for each target, with the dependencies of the `node` extra and of `extras`.
+    conda_mirror: str = "",
+) -> dict[str, Bundle]:
+    """Return a bundle for each architecture, with the dependencies of the `node` extra and of `extras`.
 
     Raises: errors.BundleError.
     """
     store = store or cache.Cache(cache.default_root())
     package = wheel.read_node_package(extras)
     return {
-        target: _build_bundle(target, package, settings, state, store, progress)
-        for target in sorted(set(targets))
+        python.architecture: _build_bundle(python, conda_mirror, package, settings, state, store, progress)
+        for python in sorted(pythons)
     }
-
-
-def build_images(architectures: Sequence[str], settings: ImageSettings, progress: Progress) -> None:
-    """Put the built-in images into the cache, for machines whose Python is not known yet.
-
-    Raises: errors.BundleError.
-    """
-    for arch in architectures:
-        for image in _required_builtin_images(settings):
-            images.cached_image_tar(image, arch, cache.Cache(cache.default_root()), progress)
 
 
 def build_programs(arch: str, settings: ImageSettings, store: cache.Cache, progress: Progress) -> None:
@@ -70,51 +65,60 @@ def build_programs(arch: str, settings: ImageSettings, store: cache.Cache, progr
         images.cached_image_tar(image, arch, store, progress)
 
 
-def fetch_dependencies(
-    target: python_dependencies.Target, extras: Sequence[str], store: cache.Cache, progress: Progress
-) -> None:
-    """Put the wheels of a target into `store`. Raises: errors.BundleError."""
-    _fetch_dependencies(target, wheel.read_node_package(extras), store, progress)
+def fetch_dependencies(arch: str, extras: Sequence[str], store: cache.Cache, progress: Progress) -> None:
+    """Put the wheels of an architecture into `store`. Raises: errors.BundleError."""
+    _fetch_dependencies(arch, wheel.read_node_package(extras), store, progress)
 
 
 def _fetch_dependencies(
-    target: python_dependencies.Target, package: wheel.NodePackage, store: cache.Cache, progress: Progress
+    arch: str, package: wheel.NodePackage, store: cache.Cache, progress: Progress
 ) -> tuple[Path, Path]:
     """Return the lock file and the directory of its wheels."""
-    name = f"the nodes' packages for Python {target.python} on {target.arch}"
+    name = f"the nodes' Python packages for {arch}"
     versions = resources.path("requirements/node.txt")
 
     def write_lock_file(directory: Path) -> None:
-        progress(f"resolving packages for {target.name}")
+        progress(f"resolving packages for {arch}")
         (directory / "requirements.txt").write_text(
-            python_dependencies.resolve_requirements(package.requirements, target, versions)
+            python_dependencies.resolve_requirements(package.requirements, arch, versions)
         )
 
     lock_key = {
         "requirements": sorted(set(package.requirements)),  # A source tree has another order.
-        "target": target.name,
+        "target": [cpython.VERSION, arch],
         "versions": cache.file_digest(versions),
     }
     lock_file = store.get_or_fetch("locks", lock_key, write_lock_file, name=name) / "requirements.txt"
 
     def fetch_wheels(directory: Path) -> None:
-        progress(f"fetching wheels for {target.name}")
-        python_dependencies.download_wheels(lock_file, directory, target)
+        progress(f"fetching wheels for {arch}")
+        python_dependencies.download_wheels(lock_file, directory, arch)
 
-    wheels_key = {"lock": cache.file_digest(lock_file), "target": target.name}
+    wheels_key = {"lock": cache.file_digest(lock_file), "target": [cpython.VERSION, arch]}
     return lock_file, store.get_or_fetch("wheels", wheels_key, fetch_wheels, name=name)
 
 
 def _build_bundle(
-    target: python_dependencies.Target,
+    python: cpython.Lock,
+    conda_mirror: str,
     package: wheel.NodePackage,
     settings: ImageSettings,
     state: states.ClusterState,
     store: cache.Cache,
     progress: Progress,
 ) -> Bundle:
-    lock_file, wheels_dir = _fetch_dependencies(target, package, store, progress)
-    built_files = native_encoder.files_for_wheel(target.arch, store, progress)
+    arch, python_name = python.architecture, cache.digest([_PYTHON_FORM, msgspec.to_builtins(python)])[:24]
+
+    def pack_python(directory: Path) -> None:
+        packages = cpython.fetch(python, conda_mirror, store, progress)
+        progress(f"bundling Python {cpython.VERSION} for {arch}")
+        _pack_python(packages, directory)
+
+    directory = state.bundle_dir / arch
+    python_archive = store.get_or_build("python", python_name, pack_python) / _PYTHON_ARCHIVE
+    cache.link_or_copy(python_archive, states.make_dir(directory) / _PYTHON_ARCHIVE)
+    lock_file, wheels_dir = _fetch_dependencies(arch, package, store, progress)
+    built_files = native_encoder.files_for_wheel(arch, store, progress)
     wheel_key = {"version": package.version} | {
         name: cache.file_digest(path) for name, path in built_files.items()
     }
@@ -126,9 +130,17 @@ def _build_bundle(
     requirements = _render_requirements(lock_file.read_text(), node_wheel / package.wheel_name, package)
     image_tars: list[tuple[str, str]] = []
     for image in _required_builtin_images(settings):
-        files[f"images/{image.tar}"] = images.cached_image_tar(image, target.arch, store, progress)
+        files[f"images/{image.tar}"] = images.cached_image_tar(image, arch, store, progress)
         image_tars.append((image.name, image.tar))
-    return _assemble_bundle(target, files, requirements, tuple(image_tars), state.bundle_dir / target.name)
+    return _assemble_bundle(arch, python_name, files, requirements, tuple(image_tars), directory)
+
+
+def _pack_python(packages: dict[str, Path], directory: Path) -> None:
+    archives = resources.collection_module("archives")
+    with tempfile.TemporaryDirectory(dir=directory) as name:
+        conda.unpack(packages, Path(name), _PYTHON_PREFIX)
+        archives.byte_compile(Path(name), _PYTHON_PREFIX)
+        archives.pack_archive(Path(name), directory / _PYTHON_ARCHIVE)
 
 
 def _required_builtin_images(settings: ImageSettings) -> list[images.Image]:
@@ -147,13 +159,13 @@ def _render_requirements(locked_text: str, node_wheel: Path, package: wheel.Node
 
 
 def _assemble_bundle(
-    target: python_dependencies.Target,
+    arch: str,
+    python_name: str,
     files: dict[str, Path],
     requirements: str,
     image_tars: tuple[tuple[str, str], ...],
     directory: Path,
 ) -> Bundle:
-    states.make_dir(directory)
     states.write_atomic(directory / "requirements.txt", requirements)
     checksums = {"requirements.txt": cache.file_digest(directory / "requirements.txt")}
     for name, source in sorted(files.items()):
@@ -161,20 +173,20 @@ def _assemble_bundle(
         checksums[name] = cache.file_digest(source)
     for path in sorted(directory.rglob("*")):
         name = str(path.relative_to(directory))
-        if path.is_file() and name not in checksums and name != "manifest.json":
+        if path.is_file() and name not in checksums and name not in ("manifest.json", _PYTHON_ARCHIVE):
             path.unlink()
-    runtime = cache.digest(
-        {name: checksum for name, checksum in checksums.items() if not name.startswith("images/")}
-    )
-    checksum = cache.digest(checksums)
+    # Python's archive is named after its packages, because each admin host packs other bytes from them.
+    wheels = {name: checksum for name, checksum in checksums.items() if not name.startswith("images/")}
+    runtime = cache.digest([python_name, wheels])
+    checksum = cache.digest([python_name, checksums])
     manifest = {
         "bundle": checksum,
         "runtime": runtime,
-        "target": {"python": target.python, "arch": target.arch},
+        "target": {"python": cpython.VERSION, "interpreter": python_name, "arch": arch},
         "images": [
             {"name": name, "tar": tar, "sha256": checksums[f"images/{tar}"]} for name, tar in image_tars
         ],
         "files": dict(sorted(checksums.items())),
     }
     states.write_atomic(directory / "manifest.json", json.dumps(manifest, indent=2) + "\n")
-    return Bundle(target=target, folder=directory, checksum=checksum, runtime=runtime, images=image_tars)
+    return Bundle(architecture=arch, folder=directory, checksum=checksum, runtime=runtime, images=image_tars)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from kubeforge.config import kubelets, network_plugins
+from kubeforge.config.software import parse_version
 from kubeforge.inventory import members, model, moved_ports
 from kubeforge.inventory.features import table as features
 from kubeforge.stages.preflight import (
@@ -161,7 +162,7 @@ def _system_warnings(machine_facts: facts.Facts) -> Iterator[str]:
     if machine_facts.uses_base_tree:
         yield from host_programs.find_warnings(machine_facts.provides)
         return
-    if machine_facts.python_version and not machine_facts.is_supported:
+    if machine_facts.is_debian_like and not machine_facts.is_supported:
         yield f"KubeForge has not been tested on {machine_facts.os} {machine_facts.os_version}"
 
 
@@ -182,6 +183,11 @@ def _machine_problems(
     yield from _system_problems(inventory, machine, machine_facts)
     if machine_facts.arch not in ARCHITECTURES:
         yield f"CPU {machine_facts.arch} is not supported; use {' or '.join(ARCHITECTURES)}"
+    if machine_facts.lacks_x86_64_v2 and machine in inventory.control_plane:
+        yield (
+            "its CPU lacks the x86-64-v2 instructions, which the control plane needs; give the VM the CPU "
+            "type host or x86-64-v2-AES instead of kvm64 or qemu64, and power it off and on"
+        )
     if not machine_facts.systemd:
         yield "systemd is not running as process 1; KubeForge's services are systemd units"
     roles = roles_of(inventory, machine)
@@ -269,7 +275,7 @@ def _system_problems(
             )
         yield from host_programs.find_problems(inventory, machine, machine_facts.provides)
     elif not has_own_packages:
-        supported = ", ".join(f"{name} {version}" for name, version in supported_systems.PYTHON_VERSIONS)
+        supported = ", ".join(f"{name} {version}" for name, version in supported_systems.RELEASES)
         yield (
             f"{system} is not supported with its own packages; use {supported}, "
             f"set software.system_packages: auto{override}"
@@ -279,8 +285,8 @@ def _system_problems(
             "/usr/bin/python3 is missing or incomplete; set software.system_packages: bundled, "
             "or install it with: apt-get install python3"
         )
-    elif not machine_facts.python_version:
-        yield f"it has Python {machine_facts.system_python}; use a release that has Python 3.11 to 3.14"
+    elif () < parse_version(machine_facts.system_python) < supported_systems.OLDEST_PYTHON:
+        yield f"its Python {machine_facts.system_python} is too old; set software.system_packages: bundled"
 
 
 def _needs_nftables(inventory: model.Inventory) -> bool:

@@ -11,19 +11,17 @@ import msgspec
 
 from control_plane.api import quantity, validation_names
 from kubeforge.config import network_plugins, runtimes
-from kubeforge.stages.base_tree import contents
 from kubeforge.stages.preflight import (
     api_address,
     datastore_state,
     host_network,
     host_programs,
-    interpreter,
     moved_data,
     proc_network,
     selinux,
     symlinks,
 )
-from kubeforge.stages.preflight.supported_systems import PYTHON_OF_OTHER_SYSTEMS, PYTHON_VERSIONS
+from kubeforge.stages.preflight.supported_systems import RELEASES
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
 
@@ -41,6 +39,9 @@ echo "os_like=$ID_LIKE"
 echo "python=$(/usr/bin/python3 -IS -c 'import sys, tarfile; print(*sys.version_info[:2], sep=".")' \
   2>/dev/null || echo none)"
 echo "arch=$(uname -m)"
+for flag in cx16 lahf_lm popcnt sse4_1 sse4_2 ssse3; do
+  [ "$(uname -m)" != x86_64 ] || grep -qw -m1 $flag /proc/cpuinfo || echo lacks_x86_64_v2=yes
+done
 echo "kernel=$(uname -r)"
 echo "hostname=$(uname -n)"
 [ -d /run/systemd/system ] && echo systemd=yes || echo systemd=no
@@ -154,7 +155,7 @@ done
 """
 SCRIPT = moved_data.UNIT_FLAG + SCRIPT
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
-SCRIPT += interpreter.SCRIPT + datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
+SCRIPT += datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
 SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.script()
 SCRIPT += moved_data.SCRIPT
 SCRIPT += f"""
@@ -259,7 +260,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     nftables_error: str = ""
     has_sqlite_data: bool = False
     datastore: datastore_state.State | None = None
-    python_problem: str = ""
+    lacks_x86_64_v2: bool = False
     versions: dict[str, str] = {}
     programs: dict[str, installed.Program] = {}
     missing_programs: tuple[str, ...] = ()
@@ -289,7 +290,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_supported(self) -> bool:
-        return (self.os, self.os_version) in PYTHON_VERSIONS
+        return (self.os, self.os_version) in RELEASES
 
     @property
     def is_debian_like(self) -> bool:
@@ -303,14 +304,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     def can_run_roles(self) -> bool:
         """Whether it has a Python for the collection's programs now."""
         return bool(self.provides.base_tree) or (self.has_apt and not self.lacks_python)
-
-    @property
-    def python_version(self) -> str:
-        """The Python that runs the services there, "" where they cannot run."""
-        if self.uses_base_tree:
-            return contents.PYTHON_VERSION
-        other = PYTHON_OF_OTHER_SYSTEMS.get(self.system_python, "") if self.is_debian_like else ""
-        return PYTHON_VERSIONS.get((self.os, self.os_version), other)
 
 
 def clock_offset(reported_time: float, asked: float, answered: float) -> float:
@@ -408,7 +401,7 @@ def parse(text: str) -> Facts:
         nftables_error=values.get("nftables_error", ""),
         has_sqlite_data=values.get("sqlite") == "yes",
         datastore=datastore_state.parse(text.splitlines()),
-        python_problem=interpreter.describe_problem(text.splitlines()),
+        lacks_x86_64_v2="lacks_x86_64_v2" in values,
         versions=end_of_life.parse(text.splitlines()),
         programs=installed.parse(text.splitlines()),
         tunnel_port=_tunnel_port(values.get("tunnel", "")),

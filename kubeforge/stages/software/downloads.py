@@ -5,24 +5,18 @@ The checksum is the only thing that is trusted, so a mirror may use plain HTTP.
 
 from __future__ import annotations
 
-import hashlib
 import http.client
 import re
 import urllib.error
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO
 
 from kubeforge import errors
 from kubeforge.config import software
 from kubeforge.paths import expand_home
-from kubeforge.stages.bundle import cache
-from kubeforge.stages.bundle.locations import open_location as _open_location
+from kubeforge.stages.bundle import cache, downloads
 
 Progress = Callable[[str], None]
-LIMIT = 2**30
-"""Bytes. The largest file, Kubernetes' server archive, has about 400 MB."""
-_CHUNK_BYTES = 2**22
 _TIMEOUT = 60.0
 
 
@@ -57,44 +51,17 @@ def fetch_release(
             f"software.checksums: {{{release.checksum_key}: ...}}",
         )
 
-    def download(directory: Path) -> None:
-        failures = []
-        for location in candidate_locations(release, settings.mirror, home):
-            try:
-                with (
-                    _open_location(location, timeout) as source,
-                    (directory / "file").open("wb") as target,
-                ):
-                    actual_checksum = _copy_with_checksum(
-                        source,
-                        target,
-                        expected_checksum,
-                        lambda text: progress(f"{release.checksum_key}: {text}"),
-                    )
-            except (OSError, ValueError, http.client.HTTPException) as error:
-                if isinstance(error, urllib.error.HTTPError):
-                    error.close()
-                failures.append(f"{location}: {getattr(error, 'strerror', None) or error}")
-                continue
-            if actual_checksum != expected_checksum:
-                raise errors.BundleError(
-                    f"{location} has the checksum {actual_checksum}, but {expected_checksum} is expected",
-                    hint=(
-                        f"no machine was changed; replace the file with {release.url}, or, if it is your "
-                        f"own build, set software.checksums: {{{release.checksum_key}: ...}}"
-                    ),
-                )
-            return
-        raise errors.BundleError(
-            "\n".join([f"cannot download {release.program} {release.version}:", *failures]),
-            hint=_download_hint(release),
-        )
-
-    name = f"{release.program} {release.version} for {release.arch}"
-    file = store.get_or_fetch("downloads", expected_checksum, download, name=name) / "file"
-    if store.is_air_gap:
-        cache.require_checksum(file, expected_checksum, name)
-    return file
+    return downloads.fetch_verified(
+        candidate_locations(release, settings.mirror, home),
+        expected_checksum,
+        store,
+        progress,
+        name=f"{release.program} {release.version} for {release.arch}",
+        hint=_download_hint(release),
+        checksum_hint=f"replace the file with {release.url}, or, if it is your own build, set "
+        f"software.checksums: {{{release.checksum_key}: ...}}",
+        timeout=timeout,
+    )
 
 
 def published_checksum(release: software.Release, store: cache.Cache, timeout: float = _TIMEOUT) -> str:
@@ -106,7 +73,7 @@ def published_checksum(release: software.Release, store: cache.Cache, timeout: f
 
     def download(directory: Path) -> None:
         try:
-            with _open_location(url, timeout) as source:
+            with downloads.open_location(url, timeout) as source:
                 if not (match := re.match(rb"[0-9a-f]{64}\b", source.read(128))):
                     raise ValueError("it is not a checksum")
         except (OSError, ValueError, http.client.HTTPException) as error:
@@ -129,19 +96,3 @@ def _download_hint(release: software.Release) -> str:
     if release.program in software.Versions.__struct_fields__:
         hint += ". A new cluster needs no downloads if you set software.source: distribution"
     return hint
-
-
-def _copy_with_checksum(
-    source: BinaryIO, target: BinaryIO, expected_checksum: str, progress: Progress
-) -> str:
-    """Copy the file, and return its checksum of the same kind as `expected_checksum`."""
-    digest = hashlib.sha256() if len(expected_checksum) == 64 else hashlib.sha512()
-    while chunk := source.read(_CHUNK_BYTES):
-        digest.update(chunk)
-        target.write(chunk)
-        if target.tell() > LIMIT:
-            raise ValueError(f"it is larger than {LIMIT // 2**20} MiB")
-        progress(f"{target.tell() // 2**20} MiB downloaded")
-    if missing_bytes := getattr(source, "length", 0):
-        raise ValueError(f"the connection closed with {missing_bytes} bytes left")
-    return digest.hexdigest()

@@ -28,6 +28,7 @@ _SHARED_PATTERNS = (
     "members.json",
     "migration.json",
     "pools.json",
+    "python.json",
     _STALE_NODES,
     "system-packages.json",
     "verify-kubelets",

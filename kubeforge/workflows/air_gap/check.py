@@ -57,11 +57,9 @@ def require_machines(inventory: model.Inventory, facts_by_machine: Mapping[str, 
     """
     if not (store := air_gap.saved_store(inventory)):
         return
-    missing, nodes = [], {machine.name for machine in inventory.cluster}
+    missing = []
     for name, found in facts_by_machine.items():
         if found.arch not in store.contents.architectures:
             missing.append(f"the files for {name}, which need --arch {software.ARCHITECTURES[found.arch]}")
-        elif name in nodes and found.python_version not in store.contents.pythons:
-            missing.append(f"the Python packages for {name}, which has Python {found.python_version}")
     if missing:
         raise air_gap.Missing(store.path, *missing)

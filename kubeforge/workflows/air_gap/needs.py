@@ -16,11 +16,10 @@ from kubeforge.stages.bundle import (
     air_gap,
     air_gap_file,
     cache,
-    python_dependencies,
+    cpython,
     scheduler_plugins,
 )
 from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.software import client_tools
 from kubeforge.stages.software import stage as releases
 from kubeforge.workflows import required_images
@@ -52,9 +51,10 @@ def fetch_steps(
         for program in ("kubectl", "crictl"):
             release = client_tools.release_of(program, inventory, software.ARCHITECTURES[architecture])
             yield step(client_tools.fetch, release, inventory, progress, store)
-        for python in contents.pythons:
-            target = python_dependencies.Target(python, architecture)
-            yield step(bundle.fetch_dependencies, target, inventory.node_extras, store, progress)
+        yield step(
+            cpython.fetch, cpython.pinned(architecture), settings.software.conda_mirror, store, progress
+        )
+        yield step(bundle.fetch_dependencies, architecture, inventory.node_extras, store, progress)
         if settings.software.system_packages == "bundled":
             yield step(_fetch_base_tree, inventory, architecture, store, progress)
         yield step(bundle.build_programs, architecture, settings.images, store, progress)
@@ -68,13 +68,6 @@ def _fetch_base_tree(
     tree = base_tree.fetch_tree(inventory, architecture, progress)
     if isinstance(store, air_gap.RecordingStore):
         store.add_entry(base_tree.AIR_GAP_KIND, architecture, tree.directory)
-
-
-def machine_pythons(inventory: model.Inventory) -> tuple[str, ...]:
-    """Return the Python versions that the machines may have."""
-    is_bundled = inventory.settings.software.system_packages == "bundled"
-    versions = {base_tree.PYTHON_VERSION} if is_bundled else set(supported_systems.PYTHON_VERSIONS.values())
-    return tuple(sorted(versions))
 
 
 def uses_helm(inventory: model.Inventory) -> bool:

@@ -64,7 +64,6 @@ def run(inventory: model.Inventory, target: Path, request: Request, progress: ne
     contents = air_gap_file.Contents(
         version=__version__,
         architectures=request.architectures,
-        pythons=needs.machine_pythons(inventory),
         admin_host=request.admin_host,
         admin_pythons=request.admin_pythons,
         image_archives={name: f"images/archive-{number}" for number, name in enumerate(archives, start=1)},

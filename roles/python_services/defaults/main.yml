@@ -1,5 +1,4 @@
 ---
 python_services_root: /opt/kubeforge
-python_services_python: "3.11"
 python_services_users: []
 python_services_omitted_packages: []

@@ -1,20 +1,16 @@
 ---
 argument_specs:
   main:
-    short_description: The Python services and their dependencies, installed from the bundle's wheels
+    short_description: Python, the services and their dependencies, installed from the bundle
     options:
       python_services_bundle:
-        description: The bundle directory on the admin host for this machine's Python version and architecture.
+        description: The bundle directory on the admin host for this machine's architecture.
         type: path
         required: true
       python_services_root:
         description: The installation directory on the machine. The virtual environment is its venv subdirectory.
         type: path
         default: /opt/kubeforge
-      python_services_python:
-        description: The Python version that the bundle was built for.
-        type: str
-        default: "3.11"
       python_services_users:
         description: The system users that this machine's services run as.
         type: list

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import ctypes
+import ctypes.util
 import functools
 import hashlib
 import hmac
@@ -89,8 +90,8 @@ def verify_password(password: bytes, hashed: str) -> bool:
 
 @functools.cache
 def _load_libcrypt() -> ctypes.CDLL:
-    """Loads libcrypt, which HAProxy depends on anyway. Python 3.13 has no ``crypt`` module."""
-    library = ctypes.CDLL("libcrypt.so.1")
+    """Loads libcrypt, whose version differs between distributions."""
+    library = ctypes.CDLL(ctypes.util.find_library("crypt"))
     library.crypt_rn.restype = ctypes.c_char_p
     return library
 

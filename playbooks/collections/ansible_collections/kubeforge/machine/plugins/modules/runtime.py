@@ -23,10 +23,6 @@ options:
     type: list
     elements: str
     default: []
-  base_tree:
-    description: The directory of the bundled system packages, whose Python runs the services.
-    type: str
-    default: ""
 """
 
 EXAMPLES = """

@@ -11,7 +11,6 @@ import hashlib
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -76,16 +75,11 @@ def unpack_wheels(wheels: Iterable[Path], checksums: dict[str, str], target: Pat
                     archive.extract(name, target)
 
 
-def byte_compile(tree: Path, place: str, python: str) -> bool:
-    """Compile the tree if the machines' Python version is available, with their paths in tracebacks."""
-    is_same_python = f"{sys.version_info.major}.{sys.version_info.minor}" == python
-    interpreter = sys.executable if is_same_python else shutil.which(f"python{python}")
-    if interpreter is None:
-        return False
+def byte_compile(tree: Path, place: str) -> None:
+    """Compile the tree, with the machines' paths in tracebacks. They have this Python's minor version."""
     options = ["-q", "-q", "-s", str(tree), "-p", place, "--invalidation-mode", "unchecked-hash", "-j", "0"]
-    command = [interpreter, "-I", "-m", "compileall", *options, str(tree)]
+    command = [sys.executable, "-I", "-m", "compileall", *options, str(tree)]
     subprocess.run(command, check=False, capture_output=True)
-    return True
 
 
 def write_start_scripts(tree: Path, python: str, venv: str) -> None:
@@ -133,7 +127,7 @@ def get_or_build_archive(part: Part, checksums: dict[str, str], python: str, ven
             tree = Path(name)
             subdirectory = f"lib/python{python}/site-packages" if own else "."
             unpack_wheels(part.wheels, checksums, tree / subdirectory)
-            byte_compile(tree / subdirectory, os.path.normpath(f"{part.place}/{subdirectory}"), python)
+            byte_compile(tree / subdirectory, os.path.normpath(f"{part.place}/{subdirectory}"))
             if own:
                 write_start_scripts(tree, python, venv)
             pack_archive(tree, target)

@@ -112,7 +112,7 @@ FIELDS: dict[str, dict[str, Any]] = {
     "restart": {},
     "rollback": _DIFF | {"release": _LINE},
     "rollout": {},
-    "runtime": _DIFF | {"lacks": [re.compile("packages|services")]},
+    "runtime": _DIFF | {"lacks": [re.compile("interpreter|packages|services")]},
     "shell": {"rc": int, "stdout": str, "stderr": str},
     "software": _DIFF | {"installed": [_LINE]},
     "unit": _DIFF | {"actions": [_LINE], "held": _WORD, "together": bool},

@@ -15,8 +15,12 @@ from typing import Any
 from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, releases
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-HOME = "/usr/bin"
-"""The directory of the distribution's Python."""
+CA_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+)
+"""Where distributions keep their CAs."""
 CONTENTS = ".contents.json"
 """The size and CRC of each file that was unpacked into a tree. Trees of earlier releases have none."""
 
@@ -53,11 +57,6 @@ def find_damaged_file(directory: str, *, sizes_only: bool = False) -> str:
     return ""
 
 
-def has_bytecode(folder: str) -> bool:
-    """Return whether a tree includes bytecode."""
-    return any("__pycache__" in directories for _, directories, _ in os.walk(folder))
-
-
 def extract(archive: str, folder: str) -> str:
     """Extract an archive and return any error.
 
@@ -78,7 +77,7 @@ def extract(archive: str, folder: str) -> str:
         return (errors.read().strip() or f"tar exited with code {tar.returncode}") if tar.returncode else ""
 
 
-def unpack(archive: str, target: str, python: str, home: str = HOME) -> None:
+def unpack(archive: str, target: str) -> None:
     """Unpack an archive into a directory that replaces `target` only when complete."""
     parent = os.path.dirname(target)
     os.makedirs(parent, mode=0o755, exist_ok=True)
@@ -86,22 +85,6 @@ def unpack(archive: str, target: str, python: str, home: str = HOME) -> None:
     try:
         if error := extract(archive, partial_path):
             raise Failure(f"the services cannot be unpacked in {parent}: {error[-400:]}")
-        if not has_bytecode(partial_path):
-            options = [
-                "-q",
-                "-q",
-                "-s",
-                partial_path,
-                "-p",
-                target,
-                "-j",
-                "0",
-                "--invalidation-mode",
-                "unchecked-hash",
-            ]
-            subprocess.run(
-                [f"{home}/python{python}", "-m", "compileall", *options, partial_path], check=False
-            )
         _record_contents(partial_path)
         os.chmod(partial_path, 0o755)
         # One call for thousands of files. Without it a power cut leaves empty ones under the final name.
@@ -115,16 +98,25 @@ def unpack(archive: str, target: str, python: str, home: str = HOME) -> None:
         raise
 
 
-def activate_virtualenv(root: str, services: str, packages: str, python: str, home: str = HOME) -> None:
+def activate_virtualenv(root: str, services: str, packages: str, python: str, home: str) -> None:
     """Turn the services tree into a virtual environment that uses `packages`, and activate it."""
     os.makedirs(f"{services}/bin", exist_ok=True)
     interpreter = f"{services}/bin/python3"
     if not os.path.lexists(interpreter):
         os.symlink(f"{home}/python{python}", interpreter)
     atomic_write.sync(f"{services}/bin")
+    os.makedirs(f"{services}/ssl", exist_ok=True)
+    for link, target in _ca_links(services).items():
+        atomic_write.symlink(target, link)
     atomic_write.write(_packages_pth_path(services, python), f"{packages}\n".encode(), mode=0o644)
     atomic_write.write(f"{services}/pyvenv.cfg", _virtualenv_settings(python, home).encode(), mode=0o644)
     activate_services_tree(root, services)
+
+
+def _ca_links(services: str) -> dict[str, str]:
+    """Our OpenSSL has no CAs. It looks in the virtual environment, where these lead to the machine's."""
+    bundle = next(filter(os.path.isfile, CA_BUNDLES), CA_BUNDLES[0])
+    return {f"{services}/ssl/cert.pem": bundle, f"{services}/ssl/certs": "/etc/ssl/certs"}
 
 
 def _virtualenv_settings(python: str, home: str) -> str:
@@ -152,7 +144,9 @@ def _packages_pth_path(services: str, python: str) -> str:
 
 def find_unreadable_paths(root: str, services: str, python: str) -> dict[str, int]:
     """Return the paths that a strict umask has closed to the services' users, with the modes they need."""
-    modes = dict.fromkeys((root, f"{root}/services", f"{root}/packages", f"{services}/bin"), 0o755)
+    modes = dict.fromkeys(
+        (root, f"{root}/services", f"{root}/packages", f"{services}/bin", f"{services}/ssl"), 0o755
+    )
     modes |= dict.fromkeys((f"{services}/pyvenv.cfg", _packages_pth_path(services, python)), 0o644)
     return {
         path: mode
@@ -171,16 +165,21 @@ def prune_unused_trees(folder: str, keep: set[str]) -> None:
 
 def packages_tree_of(services: str, python: str) -> str:
     """Return the packages a tree of services uses."""
-    # A tree that is kept for a rollback can be for the Python of an earlier release of the distribution.
+    # A tree that is kept for a rollback can be for another version of Python.
     paths = [_packages_pth_path(services, python), *glob.glob(_packages_pth_path(glob.escape(services), "*"))]
     return next(filter(None, (_read_text(path).strip() for path in paths)), "")
+
+
+def _interpreter_tree_of(services: str) -> str:
+    return os.path.dirname(os.path.dirname(os.path.realpath(f"{services}/bin/python3")))
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Report the missing or damaged parts. If their archives were uploaded, unpack them and switch."""
     root, python = params["root"], params["python"]
-    home = params.get("home", HOME)
     desired_paths = {layer: f"{root}/{layer}/{params[layer]}" for layer in ("packages", "services")}
+    desired_paths["interpreter"] = f"{root}/packages/python-{params['interpreter']}"
+    home = f"{desired_paths['interpreter']}/bin"
     sizes_only = params.get("sizes_only", False)
     damaged = {layer: find_damaged_file(path, sizes_only=sizes_only) for layer, path in desired_paths.items()}
     missing_layers = [
@@ -194,16 +193,16 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         or packages_path != desired_paths["packages"]
         or _read_text(f"{current_venv}/pyvenv.cfg") != _virtualenv_settings(python, home)
         or not os.path.lexists(f"{current_venv}/bin/python3")
+        or any(os.path.realpath(link) != os.path.realpath(to) for link, to in _ca_links(current_venv).items())
     )
     if has_changed and not check and all(params.get(f"{layer}_archive") for layer in missing_layers):
-        if not os.path.exists(f"{home}/python{python}"):
-            raise Failure(f"{home}/python{python} is missing, and the bundle was built for it")
         for layer in missing_layers:
-            unpack(params[f"{layer}_archive"], desired_paths[layer], python, home)
+            unpack(params[f"{layer}_archive"], desired_paths[layer])
         activate_virtualenv(root, desired_paths["services"], desired_paths["packages"], python, home)
         venv_dirs = {desired_paths["services"], current_venv} | releases.referenced_service_directories(root)
         prune_unused_trees(f"{root}/services", venv_dirs)
-        prune_unused_trees(f"{root}/packages", {packages_tree_of(tree, python) for tree in venv_dirs})
+        in_use = {packages_tree_of(tree, python) for tree in venv_dirs}
+        prune_unused_trees(f"{root}/packages", in_use | set(map(_interpreter_tree_of, venv_dirs)))
     for path, mode in find_unreadable_paths(root, desired_paths["services"], python).items():
         has_changed = True
         if not check:
@@ -211,11 +210,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     causes = "".join(f"{path}: damaged, and replaced\n" for path in damaged.values() if path)
     diff = {"prepared": f"{causes}{root}/venv: services {params['services']}\n"} if has_changed else {}
     return {"changed": has_changed, "lacks": missing_layers, "diff": diff}
-
-
-# Names from earlier releases.
-packages_of = packages_tree_of
-prune = prune_unused_trees
-switch = activate_virtualenv
-unreadable = find_unreadable_paths
-use = activate_services_tree
