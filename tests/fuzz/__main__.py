@@ -1,4 +1,4 @@
-"""Coverage-guided fuzzing with atheris: ``python -m tests.fuzz [--seconds N] [TARGET ...]``.
+"""Coverage-guided fuzzing: ``python -m tests.fuzz [--seconds N] [TARGET ...]``.
 
 Each target runs in a separate process, one after the other. Its corpus, log and findings are kept in
 ``.cache/fuzz/TARGET``. A run continues after a finding and saves the shortest input for each cause.
@@ -7,11 +7,14 @@ Each target runs in a separate process, one after the other. Its corpus, log and
 from __future__ import annotations
 
 import argparse
+import faulthandler
 import gc
 import os
 import random
 import re
+import resource
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -20,12 +23,19 @@ import zlib
 from collections.abc import Callable
 from pathlib import Path
 
+import control_plane
+from tests.fuzz import engine
+from tests.fuzz.targets import TARGETS
+
 #: CPU seconds that one input may take with instrumentation: a fixed part, and a part for each byte.
 BASE_SECONDS = 0.1
 BYTE_SECONDS = 100e-6
 #: One in so many inputs is also run with a part of it repeated. Short inputs hide quadratic cost.
 INFLATE_EVERY = 512
 INFLATED_BYTES = 32_768
+#: An input that hangs or crashes the process stays in the findings as `last-input`.
+HANG_SECONDS = 20
+MEMORY_BYTES = 2**30
 
 
 class TooExpensive(Exception):
@@ -59,19 +69,20 @@ def save(directory: Path, data: bytes, error: Exception) -> None:
 
 
 def fuzz(name: str, seconds: int, directory: Path) -> None:
-    """Does not return: libFuzzer exits the process."""
-    import atheris
-
-    with atheris.instrument_imports(include=["control_plane"], enable_loader_override=False):
-        from tests.fuzz.targets import TARGETS
-
     target, corpus = TARGETS[name], directory / "corpus"
     corpus.mkdir(exist_ok=True)
     for index, seed in enumerate(target.seeds()):
         (corpus / f"seed-{index}").write_bytes(seed)
     gc.freeze()
 
+    last_input = directory / "findings/last-input"
+    descriptor = os.open(last_input, os.O_WRONLY | os.O_CREAT)
+    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
+    faulthandler.enable()
+
     def run_one_input(data: bytes) -> None:
+        os.ftruncate(descriptor, os.pwrite(descriptor, data, 0))
+        signal.alarm(HANG_SECONDS)
         try:
             check(target.run, data)
             if data and zlib.crc32(data) % INFLATE_EVERY == 0:
@@ -80,10 +91,9 @@ def fuzz(name: str, seconds: int, directory: Path) -> None:
         except Exception as error:
             save(directory / "findings", data, error)
 
-    flags = [f"-max_total_time={seconds}", "-max_len=4096", "-timeout=20", "-rss_limit_mb=1024"]
-    flags += ["-print_final_stats=1", f"-artifact_prefix={directory}/findings/"]
-    atheris.Setup([sys.argv[0], *flags, str(corpus)], run_one_input)
-    atheris.Fuzz()
+    runs = engine.run(run_one_input, corpus, Path(control_plane.__file__).parent, seconds)
+    last_input.unlink()
+    print(f"executions: {runs}")
 
 
 def run_and_report_target(name: str, seconds: int, output: Path) -> bool:
@@ -96,7 +106,7 @@ def run_and_report_target(name: str, seconds: int, output: Path) -> bool:
     with log.open("w") as file:
         code = subprocess.run(["nice", *command, name], stdout=file, stderr=file).returncode
     cpu_seconds = sum(os.times()[2:4]) - sum(before[2:4])
-    runs = re.search(r"number_of_executed_units: (\d+)", log.read_text(errors="replace"))
+    runs = re.search(r"executions: (\d+)", log.read_text(errors="replace"))
     crashes = sorted(path for path in findings.iterdir() if path.suffix != ".txt")
     print(
         f"{name}: {cpu_seconds:.0f} CPU seconds, {runs[1] if runs else 0} executions, {len(crashes)} findings"
@@ -120,8 +130,7 @@ def main() -> int:
         parser.error("--seconds must be at least 1")
     if arguments.worker:
         fuzz(arguments.targets[0], arguments.seconds, arguments.output / arguments.targets[0])
-    from tests.fuzz.targets import TARGETS
-
+        return 0
     if unknown := set(arguments.targets) - set(TARGETS):
         parser.error(f"unknown target {min(unknown)}; choose from {', '.join(TARGETS)}")
     passed = [

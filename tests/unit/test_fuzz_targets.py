@@ -1,4 +1,4 @@
-"""Runs the targets of `make fuzz` on their seeds and on earlier findings. This needs no atheris."""
+"""Runs the targets of `make fuzz` on their seeds and on earlier findings."""
 
 from __future__ import annotations
 
