@@ -118,11 +118,13 @@ def fields_encoder(fields: dict[str, Encode]) -> Encode:
     get_encoder = fields.get
 
     def encode(obj: Any) -> bytes:
-        parts = []  # Before Python 3.12, a comprehension is a call, which costs more than a short loop.
-        for name, value in obj.items():
-            if value is not None and (encoder := get_encoder(name)) is not None:
-                parts.append(encoder(value))
-        return b"".join(parts)
+        return b"".join(
+            [
+                encoder(value)
+                for name, value in obj.items()
+                if value is not None and (encoder := get_encoder(name)) is not None
+            ]
+        )
 
     return encode
 

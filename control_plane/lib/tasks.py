@@ -56,8 +56,7 @@ async def run_with_restarts(name: str, loop: Callable[[], Awaitable[None]], cloc
     while True:
         start_time, cancellations = clock.monotonic(), owner.cancelling()
         try:
-            # Each attempt has its own task, because before Python 3.13 a failed TaskGroup leaves its task
-            # marked as cancelled.
+            # Each attempt has its own task, so that its cancellation is not taken for the owner's.
             await start_awaited(name, loop())
             return
         except (Exception, asyncio.CancelledError):

@@ -88,7 +88,7 @@ def _python_mutants(path: str, source: bytes) -> Iterator[Mutant]:
     pending: list[ast.AST] = [ast.parse(source)]
     while pending:
         node = pending.pop()
-        if not isinstance(node, ast.JoinedStr):  # Python 3.11 has no exact positions within f-strings.
+        if not isinstance(node, ast.JoinedStr):  # Conditions in messages decide nothing.
             pending.extend(ast.iter_child_nodes(node))
         conditions.update(dict.fromkeys(_conditions_in(node)))
         if isinstance(node, ast.BoolOp):

@@ -11,18 +11,13 @@ import socket
 import sys
 import threading
 
-_profiles: list[cProfile.Profile] = []
-
-
-def _count_this_thread(*_: object) -> None:
-    _profiles.append(profile := cProfile.Profile(subcalls=False))
-    profile.enable()
+_profile = cProfile.Profile(subcalls=False)
 
 
 def _serve(listener: socket.socket) -> None:
     while True:
         with listener.accept()[0] as connection:
-            calls = sum(entry.callcount for profile in _profiles for entry in profile.getstats())
+            calls = sum(entry.callcount for entry in _profile.getstats())
             connection.sendall(b"%d" % calls)
 
 
@@ -30,7 +25,5 @@ if __name__ == "__main__":
     _, path, _, *sys.argv = sys.argv
     listener = socket.create_server(path, family=socket.AF_UNIX)
     threading.Thread(target=_serve, args=(listener,), daemon=True).start()
-    if sys.version_info < (3, 12):  # Later, one profile covers all threads.
-        threading.setprofile(_count_this_thread)
-    _count_this_thread()
+    _profile.enable()  # It covers all threads.
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

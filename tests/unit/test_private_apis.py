@@ -1,6 +1,5 @@
 """Each private part of a library in docs/private-apis.md still has the shape that we rely on."""
 
-import importlib.metadata
 import inspect
 import pkgutil
 import ssl
@@ -16,6 +15,7 @@ from control_plane.lib.tls import records as tls_records
 
 ROOT = Path(__file__).resolve().parents[2]
 #: Each name, and for a callable its first parameters.
+EXECUTOR_ARGUMENTS = "play_context loader shared_loader_obj final_q variable_manager"
 PARTS = {
     "ansible._internal:setup": "",
     "ansible._internal._datatag._tags:Origin": "path description line_num",
@@ -69,23 +69,13 @@ PARTS = {
     "typer.core:TyperOption.process_value": "self ctx value",
     "asyncio:_get_running_loop": "",
     "sys:_current_frames": "",
+    "ansible._internal._task:TaskContext.create": "task task_vars host_name",
+    "ansible._internal._task:UnifiedTaskResult.as_result_dict": "self for_callback",
+    "ansible._internal._task:UnifiedTaskResult.finalize_registered_values": "self",
+    "ansible.executor.task_executor:TaskExecutor": f"host {EXECUTOR_ARGUMENTS}",
+    "ansible.executor.task_queue_manager:FinalQueue.send_task_result": "self host task utr",
+    "ansible.module_utils._internal._secrets:NewSecretTracker.unregister": "self",
 }
-EXECUTOR_ARGUMENTS = "play_context loader shared_loader_obj final_q variable_manager"
-if importlib.metadata.version("ansible-core").startswith("2.19."):
-    PARTS |= {
-        "ansible._internal._task:TaskContext": "task",
-        "ansible.executor.task_result:_RawTaskResult": "host task return_data task_fields",
-        "ansible.executor.task_executor:TaskExecutor": f"host task job_vars {EXECUTOR_ARGUMENTS}",
-    }
-else:
-    PARTS |= {
-        "ansible._internal._task:TaskContext.create": "task task_vars host_name",
-        "ansible._internal._task:UnifiedTaskResult.as_result_dict": "self for_callback",
-        "ansible._internal._task:UnifiedTaskResult.finalize_registered_values": "self",
-        "ansible.executor.task_executor:TaskExecutor": f"host {EXECUTOR_ARGUMENTS}",
-        "ansible.executor.task_queue_manager:FinalQueue.send_task_result": "self host task utr",
-        "ansible.module_utils._internal._secrets:NewSecretTracker.unregister": "self",
-    }
 
 
 @pytest.mark.parametrize(("name", "parameters"), PARTS.items())

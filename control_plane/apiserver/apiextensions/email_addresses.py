@@ -11,7 +11,6 @@ from typing import Final
 from control_plane.api import validation_names
 
 _ATOM: Final = r'[^\x00- \x7f()<>\[\]:;@\\,".]'
-# Python 3.11.2 mishandles possessive quantifiers on groups, so those are atomic groups here.
 _DOT_ATOM: Final = rf"(?>{_ATOM}++(?:\.{_ATOM}++)*)"
 _QUOTED_CHARACTER: Final = r'(?:[^\x00-\x08\n-\x1f\x7f"\\]|\\[^\x00-\x08\n-\x1f\x7f])'
 _SPACE: Final = r"[ \t]*+"

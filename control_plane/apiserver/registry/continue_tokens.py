@@ -88,7 +88,6 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
             "(version meta.k8s.io/v1)"
         )
     start = decoded_token.start if decoded_token.start.startswith("/") else "/" + decoded_token.start
-    # posixpath.normpath truncates at a zero byte in Python 3.11.0, which Ubuntu 22.04 ships.
     if not {"", ".", ".."}.isdisjoint(start[1:].split("/")):
         raise errors.bad_request(f"invalid continue token: continue key is not valid: {decoded_token.start}")
     return key_prefix + start[1:], decoded_token.rv

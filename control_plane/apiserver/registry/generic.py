@@ -574,7 +574,6 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 for number in range(min(_DELETE_WORKERS, len(entries))):
                     group.create_task(delete_worker(), name=f"delete-collection-{number}")
         except ExceptionGroup as failures:
-            # Not `except*`: Python 3.11 wraps what is raised there into a group again.
             # The first failure is reported as a single delete would report it.
             raise failures.exceptions[0] from failures
         return result

@@ -10,7 +10,6 @@ Source: KEP-2340 (consistent reads from cache), the Raft dissertation, section 6
 from __future__ import annotations
 
 import asyncio
-import functools
 import heapq
 from collections.abc import Awaitable, Callable
 
@@ -60,14 +59,9 @@ class RevisionQueryBatcher:
         self._waiting_readers: list[asyncio.Future[int]] = []
         self._query_task: asyncio.Task[None] | None = None
 
-    @functools.cached_property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        """The event loop, cached because looking it up is a system call in Python 3.11."""
-        return asyncio.get_running_loop()
-
     def revision(self) -> asyncio.Future[int]:
         """Returns the backend's revision, from a query that is sent after this call."""
-        loop = self._loop
+        loop = asyncio.get_running_loop()
         reader: asyncio.Future[int] = loop.create_future()
         self._waiting_readers.append(reader)
         if self._query_task is None:

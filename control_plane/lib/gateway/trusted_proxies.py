@@ -31,7 +31,8 @@ def parse_range(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     except ValueError:
         raise ValueError(f"{text!r} is not an address or a CIDR such as 192.0.2.0/24") from None
     # HAProxy lets IPv4 clients match the IPv6 ranges that contain the mapped addresses.
-    if not network.prefixlen or (network.version == 6 and _IPV4_MAPPED.subnet_of(network)):
+    has_mapped = isinstance(network, ipaddress.IPv6Network) and _IPV4_MAPPED.subnet_of(network)
+    if not network.prefixlen or has_mapped:
         raise ValueError(f"{text} would let every client choose its address; list only the proxies")
     return network
 

@@ -1,6 +1,6 @@
 """OpenSSL settings that Python's ``ssl`` module does not expose, set through ctypes.
 
-``SSL_CTX *`` is the first member of CPython's context object (3.11 to 3.15). A self-test checks that the
+``SSL_CTX *`` is the first member of CPython's context object. A self-test checks that the
 pointer leads to mapped memory, and that OpenSSL reports the settings that Python made. If it fails, contexts
 keep the system's defaults.
 

@@ -1,4 +1,4 @@
-"""TLS client verification that behaves the same on all Python versions."""
+"""TLS client verification that accepts the certificates that Go accepts."""
 
 from __future__ import annotations
 

@@ -400,7 +400,6 @@ class EvictionManager:
 
 async def _within_measuring_time(measurement: Awaitable[None]) -> None:
     try:
-        # Python 3.11's wait_for loses a cancellation that comes just as the measurement ends.
         async with asyncio.timeout(_MEASURE):
             await measurement
     except TimeoutError:

@@ -36,13 +36,11 @@ def tasks_of(blocks):
 
 
 def task_context(task, variables):
-    if hasattr(TaskContext, "create"):  # ansible-core 2.19 lacks it.
-        return TaskContext.create(task, variables.copy(), variables["inventory_hostname"])
-    return TaskContext(task)
+    return TaskContext.create(task, variables.copy(), variables["inventory_hostname"])
 
 
 def registered_name(task):
-    """ansible-core 2.19 has a name here, and 2.22 a mapping from names to expressions."""
+    """`register` is a mapping from names to expressions."""
     return "".join(task.register or "")
 
 

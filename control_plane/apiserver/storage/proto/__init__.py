@@ -3,5 +3,5 @@
 ``etcd_pb2.py`` and ``etcd_pb2.pyi`` are generated from ``etcd.proto``; regenerate them from the top of the
 repository with::
 
-    python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. control_plane/apiserver/storage/proto/etcd.proto
-"""  # noqa: E501
+    .cache/protoc/bin/protoc -I. --python_out=. --pyi_out=. control_plane/apiserver/storage/proto/etcd.proto
+"""

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
 import random
 from collections import deque
 from typing import NoReturn, cast
@@ -306,14 +304,9 @@ class HttpConnection(asyncio.Protocol):
 
     # -- request lifecycle
 
-    @functools.cached_property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        """The event loop, cached because looking it up is a system call in Python 3.11."""
-        return asyncio.get_running_loop()
-
     def _start_request(self, request: Request) -> None:
         self.current_request = request
-        self.handler_task = tasks.start_job("request", carrier.run(self, request), self._loop)
+        self.handler_task = tasks.start_job("request", carrier.run(self, request), asyncio.get_running_loop())
 
     def finish(self, request: Request) -> None:
         self.current_request = None
@@ -457,9 +450,7 @@ class HttpConnection(asyncio.Protocol):
         self._closing = True
         self._pipelined_requests.clear()
         if self.transport is not None and not self.lost:
-            # In Python 3.11, asyncio's TLS transport fails like this once it has been closed twice.
-            with contextlib.suppress(AttributeError):
-                self.transport.abort()
+            self.transport.abort()
 
     def _on_malformed_input(self) -> None:
         """Stops reading after malformed input. Earlier requests still get their responses."""

@@ -49,7 +49,6 @@ class Http2Connection(asyncio.Protocol):
         self.certificate = first.certificate
         self.remote_address = first.remote_address
         self.jitter_fraction = first.jitter_fraction
-        #: In Python 3.11, asking for the running loop is a system call.
         self.loop = asyncio.get_running_loop()
         self.paused = False
         self.lost = False

@@ -25,8 +25,6 @@ _HOOK_AGENT: Final = "kube-lifecycle/1.37"
 _SERVING: Final = 1
 #: gRPC's first pause before it connects again.
 _RECONNECT_SECONDS: Final = 1.0
-#: OpenSSL's SSL_OP_LEGACY_SERVER_CONNECT, which Python names only since 3.12.
-_ACCEPT_LEGACY_SERVERS: Final = 0x4
 
 
 class ActionFailed(Exception):
@@ -80,7 +78,7 @@ def insecure_tls_context() -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_NONE
     # Go also accepts CBC ciphers with SHA-1, short keys, and servers without the renegotiation extension.
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
-    context.options |= _ACCEPT_LEGACY_SERVERS
+    context.options |= ssl.OP_LEGACY_SERVER_CONNECT
     return context
 
 

@@ -127,9 +127,7 @@ def _unmasked_values(result: Any) -> Any:
     ansible-core 2.22 replaces a login's password wherever it occurs, even in a key or a path. A rollout would
     then write the placeholder into the machines' files, and a well-known message would reveal the password.
     """
-    original = getattr(result, "_CallbackTaskResult__utr", None)
-    if original is None:
-        return result.result
+    original = result._CallbackTaskResult__utr
     is_hidden = result.task.no_log or original.no_log
     values = original.as_result_dict(for_callback=True, censor_callback_result=is_hidden)
     for item, item_values in zip(original.loop_results or (), values.get("results", ()), strict=False):

@@ -1,6 +1,6 @@
 """Regenerates the messages from the proto files: ``python -m control_plane.node.kubelet.cri.proto.generate``.
 
-Needs grpcio-tools, which ``make need-system-python`` installs; the result is committed.
+Needs protoc, which ``make need-protoc`` installs; the result is committed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 def main(directory: pathlib.Path) -> int:
     protos = sorted(str(path) for path in directory.glob("*.proto"))
     protoc_flags = [f"-I{directory}", f"--python_out={directory}", f"--pyi_out={directory}"]
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *protoc_flags, *protos], check=True)
+    subprocess.run([".cache/protoc/bin/protoc", *protoc_flags, *protos], check=True)
     for stub in directory.glob("*_pb2.pyi"):
         stub.write_text("# ruff: noqa: E501, F401, I001, UP006, UP007, UP035, UP045\n" + stub.read_text())
     return 0

@@ -1,3 +1,3 @@
 ---
 # The plugins use private parts of ansible-core, which change between minor versions.
-requires_ansible: ">=2.19.0,!=2.20.*,!=2.21.*,<2.23.0"
+requires_ansible: ">=2.22.0,<2.23.0"

@@ -15,7 +15,6 @@ from typing import Any
 
 from ansible._internal import _task
 from ansible.errors import AnsibleError
-from ansible.executor import task_result
 from ansible.executor.task_executor import TaskExecutor
 from ansible.plugins import strategy
 
@@ -24,7 +23,6 @@ ACTIONS = ("kubeforge.machine.", "ansible.builtin.assert")
 _BLOCKING_ACTIONS = ("kubeforge.machine.reboot",)
 _SHORTEST_SLEEP_SECONDS = 0.005
 _EXECUTOR_ARGUMENTS = ("play_context", "loader", "shared_loader_obj", "final_q", "variable_manager")
-_IS_ANSIBLE_2_19 = hasattr(task_result, "_RawTaskResult")
 
 _turn_lock = threading.Lock()
 _thread_state = threading.local()
@@ -76,10 +74,7 @@ class Worker(threading.Thread):
     def run(self) -> None:
         _acquire_turn()
         try:
-            if _IS_ANSIBLE_2_19:
-                self._execute_in_2_19()
-            else:
-                self._execute()
+            self._execute()
         except BaseException:
             self.exitcode = 1  # otherwise the strategy would wait forever
             raise
@@ -97,17 +92,6 @@ class Worker(threading.Thread):
             result.finalize_registered_values()
             task.ignore_errors, task.ignore_unreachable = result.ignore_errors, result.ignore_unreachable
             worker_args["final_q"].send_task_result(host, task, result)
-
-    def _execute_in_2_19(self) -> None:
-        worker_args, task, host = self._worker_args, self._task, self._worker_args["host"]
-        with _task.TaskContext(task):
-            arguments = (worker_args[name] for name in _EXECUTOR_ARGUMENTS)
-            result = TaskExecutor(host, task, self._variables, *arguments).run()
-            worker_args["final_q"].send_task_result(
-                task_result._RawTaskResult(
-                    host=host, task=task, return_data=result, task_fields=task.dump_attrs()
-                )
-            )
 
     def close(self) -> None:
         """Do nothing, because a thread has no resources to release."""
