@@ -1,12 +1,10 @@
 # Two commands: `make up` gives a running cluster on this computer, `make test` passes the tests.
-# They need only apt and pip. docs/testing.md describes the three test tiers and what each needs.
+# They get what they need with apt, pip and from conda-forge. docs/testing.md describes the three test tiers and what each needs.
 
-first_supported = $(shell for python in $(1); do \
-	$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' 2>/dev/null && break; done; echo $$python)
-# The distribution's Python, which is what machines run the services with.
-SYSTEM_PYTHON ?= $(call first_supported,/usr/bin/python3 /usr/bin/python3.11 python3.11 python3)
-# The version in .python-version. Without it the distribution's will do, so that `make up` works on a new server.
-PYTHON ?= $(call first_supported,python$(shell cat .python-version) $(SYSTEM_PYTHON))
+PYTHON_VERSION := $(shell cat .python-version)
+# Fetched if the PATH has none, so that `make up` works on a new server.
+OWN_PYTHON := .cache/python/bin/python$(PYTHON_VERSION)
+PYTHON ?= $(shell python$(PYTHON_VERSION) -c '' 2>/dev/null && echo python$(PYTHON_VERSION) || echo $(OWN_PYTHON))
 # Tests at a time; most wait for servers now and then.
 JOBS ?= 3
 export PYTEST_JOBS := $(JOBS)
@@ -20,8 +18,6 @@ export E2E_IMAGE ?= $(IMAGE)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
-# A second environment, with the distribution's Python.
-SYSTEM_VENV := .cache/system-python
 # `make up` needs no development tools. Where they are installed already, they are kept up to date too.
 RUNTIME_STAMP := $(if $(wildcard $(STAMP)),$(STAMP),$(VENV)/.runtime)
 CONSTRAINTS := --constraints scripts/constraints.txt
@@ -46,8 +42,8 @@ help:  ## lists these targets
 
 # Creates the virtual environment, and installs the requirement in the argument into it.
 define install_venv
-@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' || { echo "Python 3.11 to 3.15 is needed; set PYTHON=..."; exit 1; }
-@$(PYTHON) -c 'import ensurepip' 2>/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends python3-venv >/dev/null; }
+@$(PYTHON) -V | grep -qF ' $(PYTHON_VERSION).' || { echo "Python $(PYTHON_VERSION) is needed; leave PYTHON out, or name another"; exit 1; }
+@$(PYTHON) -c 'import ensurepip' 2>/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends python$(PYTHON_VERSION)-venv >/dev/null; }
 @[ "$$($(BIN)/python -V 2>/dev/null)" = "$$($(PYTHON) -V)" ] || rm -rf $(VENV)
 @$(PYTHON) -m venv $(VENV)
 @$(BIN)/pip install --quiet --disable-pip-version-check uv==0.14.1
@@ -55,10 +51,14 @@ define install_venv
 @touch $@
 endef
 
-$(STAMP): pyproject.toml scripts/constraints.txt .python-version
+$(OWN_PYTHON): $(wildcard requirements/python-*.txt)
+	@sh scripts/fetch-python.sh "$(CURDIR)/.cache/python"
+	@touch $@
+
+$(STAMP): pyproject.toml scripts/constraints.txt .python-version $(filter $(OWN_PYTHON),$(PYTHON))
 	$(call install_venv,.[node$(COMMA)dev])
 
-$(VENV)/.runtime: pyproject.toml scripts/constraints.txt .python-version
+$(VENV)/.runtime: pyproject.toml scripts/constraints.txt .python-version $(filter $(OWN_PYTHON),$(PYTHON))
 	$(call install_venv,.)
 
 venv: $(STAMP)  ## the development environment, with the linters and test tools; users run ./install.sh
@@ -109,7 +109,7 @@ status: $(RUNTIME_STAMP)  ## machines, nodes and services of the local cluster
 plan: $(RUNTIME_STAMP)  ## what `make up` would change
 	$(BIN)/kubeforge plan -i "$(INVENTORY)"
 
-lint-quick: $(STAMP) need-system-python
+lint-quick: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -136,14 +136,14 @@ docs: $(STAMP)  ## regenerates the reference pages, and builds the manual as a s
 release: $(STAMP)  ## builds the wheels, the sdist, the collection, the manual, an SBOM and checksums in dist/; TAG=v1.2.3 must match
 	$(BIN)/python -m scripts.release
 
-# pip-audit takes one version of each package. The three files may differ, and so may the pins for old and new Pythons.
+# pip-audit takes one version of each package. The three files may differ.
 audit: $(STAMP)  ## checks the pinned packages for known vulnerabilities; needs internet access
-	@mkdir -p build; code=0; for pins in requirements/*.txt scripts/constraints.txt; do for other in '<' '>='; do \
-		echo "== $$pins, without the pins for Python $$other some version"; \
-		sed -nE "/python_full_version $$other /d; s/^([^ #]+==[^ ]+).*/\1/p" $$pins >build/audit.txt; \
+	@mkdir -p build; code=0; for pins in requirements/node.txt requirements/operator.txt scripts/constraints.txt; do \
+		echo "== $$pins"; \
+		sed -nE "s/^([^ #]+==[^ ]+).*/\1/p" $$pins >build/audit.txt; \
 		$(UV) tool run --quiet --python $(BIN)/python $(CONSTRAINTS) pip-audit --strict --disable-pip --no-deps \
 			--progress-spinner off --requirement build/audit.txt || code=1; \
-	done; done; exit $$code
+	done; exit $$code
 
 # The old pins would conflict with a version that was just changed in pyproject.toml.
 lock: CONSTRAINTS :=
@@ -183,8 +183,7 @@ UPSTREAM_OLDER_BIN ?= .cache/upstream-older/bin
 OPENSEARCH ?= .cache/opensearch/bin/opensearch
 
 need-packages: $(APT_STAMP) .cache/bin/restic
-need-system-python:
-	@$(MAKE) --no-print-directory --silent venv VENV=$(SYSTEM_VENV) PYTHON=$(SYSTEM_PYTHON)
+need-protoc: .cache/protoc/bin/protoc
 need-kubectl: .cache/bin/kubectl
 need-clients: $(CLIENTS)
 need-program-versions: $(APT_STAMP) $(addprefix .cache/bin/kubectl-1.,28 29 33 36)
@@ -215,6 +214,10 @@ endef
 
 .cache/opensearch/bin/opensearch:
 	$(call from_conda_forge,opensearch=3.5.0,set OPENSEARCH to OpenSearch's bin/opensearch)
+
+# The release of the `protobuf` package, which refuses modules from a newer one.
+.cache/protoc/bin/protoc:
+	$(call from_conda_forge,libprotobuf=6.33.5,copy protoc 33.5 to $@)
 
 .cache/opentofu/bin/tofu:
 	$(call from_conda_forge,opentofu=1.11.5,put tofu on the PATH)
@@ -260,11 +263,8 @@ mutate: $(STAMP) $(CLIENTS)  ## how many of 60 seeded one-line bugs the tests ca
 	@$(BIN)/python -m scripts.mutate $(MUTATE)
 
 FUZZ_SECONDS ?= 120
-# atheris has no build for Python 3.15.
-fuzz: $(STAMP) need-system-python  ## fuzzes our parsers with atheris; FUZZ="http2 cel" selects targets, FUZZ_SECONDS is the time for each
-	@$(UV) pip install --quiet --python $(SYSTEM_VENV)/bin/python \
-		"atheris==3.0.0; python_version < '3.12'" "atheris==3.1.0; python_version >= '3.12'"
-	$(SYSTEM_VENV)/bin/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(FUZZ)
+fuzz: $(STAMP)  ## fuzzes our parsers; FUZZ="http2 cel" selects targets, FUZZ_SECONDS is the time for each
+	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(FUZZ)
 
 clean:  ## removes the virtual environment and the linters' caches; `make down` removes the cluster
-	rm -rf $(VENV) $(SYSTEM_VENV) .cache/.apt .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) .cache/python .cache/.apt .mypy_cache .ruff_cache .pytest_cache

@@ -13,7 +13,7 @@ Usage: ./install.sh [--prefix DIRECTORY] [--air-gap FILE] [--uninstall] [aws] [a
   --uninstall         Remove KubeForge from this computer. Clusters and their state directories stay.
   aws, azure, gcp     Add the library of that cloud. An upgrade keeps it.
 
-PYTHON selects the interpreter, which must be Python 3.11 to 3.15.
+On Linux it brings its own Python, from conda-forge or the mirror in CONDA_MIRROR. PYTHON names a Python 3.15 to use instead.
 END
 }
 
@@ -36,28 +36,33 @@ in_prefix() {
   if [ "$needs_root" ]; then as_root "$@"; else "$@"; fi
 }
 
-is_supported() {
-  "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' 2>/dev/null
+# Sets $python. Its own one waits in $scratch/python until the installation begins.
+provide_python() {
+  if [ "${PYTHON:-}" ] || [ ! -d /proc/self ]; then
+    python=${PYTHON:-python3.15}
+    "$python" -c 'import sys; sys.exit(sys.version_info[:2] != (3, 15))' 2>/dev/null ||
+      fail "$python is missing, or is not Python 3.15" "install Python 3.15, and name it with PYTHON=... if it is not on the PATH"
+    return
+  fi
+  python=$scratch/python/bin/python3.15
+  if [ "$air_gap" ]; then unpack_python; else sh "$clone/scripts/fetch-python.sh" "$scratch/python" "$target/python"; fi
 }
 
-# The distribution's Python comes first, because root and other users can run it too.
-find_python() {
-  for candidate in ${PYTHON:-/usr/bin/python3 /usr/bin/python3.11 python3 python3.15 python3.14 python3.13 python3.12 python3.11}; do
-    if is_supported "$candidate"; then echo "$candidate" && return; fi
-  done
+unpack_python() {
+  member=installer/python-$(uname -m).tar.gz
+  tar -xOf - SHA256SUMS <"$air_gap" >"$scratch/sums" 2>/dev/null || fail "the air gap file $air_gap is damaged: it is incomplete" "$save_again"
+  checksum=$(awk -v name="$member" '$2 == name { print $1 }' "$scratch/sums")
+  [ "$checksum" ] || fail "$air_gap has no Python for this computer" "save it with --admin-host for Linux on $(uname -m)"
+  tar -xOf - "$member" <"$air_gap" >"$scratch/archive" 2>/dev/null || true
+  [ "$(sha256sum <"$scratch/archive")" = "$checksum  -" ] ||
+    fail "the air gap file $air_gap is damaged: '$member': it has the wrong checksum" "$save_again"
+  mkdir "$scratch/python"
+  { tar -xzf "$scratch/archive" --no-same-owner -C "$scratch/python" && "$python" -I -c ''; } ||
+    fail "Python does not run in $scratch" "it needs glibc 2.28, and a TMPDIR with 1 GB of free space and without noexec"
 }
 
 install_system_packages() {
-  python=$(find_python) packages=
-  if [ -n "$python" ]; then
-    "$python" -c 'import ensurepip' 2>/dev/null || packages=$("$python" -c 'import sys; print("python3.%d-venv" % sys.version_info[1])')
-  elif [ -n "${PYTHON:-}" ] || ! command -v apt-get >/dev/null; then
-    fail "Python 3.11 to 3.15 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
-  elif grep -qs CODENAME=jammy /etc/os-release; then
-    packages=python3.11-venv # The default of Ubuntu 22.04 is 3.10.
-  else
-    packages=python3-venv
-  fi
+  packages=
   command -v apt-get >/dev/null || return 0
   command -v ssh >/dev/null || packages="$packages openssh-client"
   [ -e /etc/ssl/certs/ca-certificates.crt ] || packages="$packages ca-certificates"
@@ -69,8 +74,6 @@ install_system_packages() {
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-remove \
     -o DPkg::Lock::Timeout=300 $packages >/dev/null ||
     fail "apt could not install ${packages# }" "install them yourself, and run ./install.sh again"
-  python=$(find_python)
-  [ -n "$python" ] || fail "this distribution has no Python 3.11 to 3.15" "install one, and name it with PYTHON=..."
 }
 
 # Prints a file or directory through which another user than root can change what this Python runs.
@@ -124,19 +127,18 @@ try:
             raise ValueError("it is missing")
     name = "contents.json"
     contents = json.loads((directory / name).read_bytes())
-    admin_host, pythons = contents["admin_host"], contents["admin_pythons"]
+    admin_host = contents["admin_host"]
 except OSError as error:
     sys.exit(print(f"cannot unpack {path}: {error}"))
 except (tarfile.TarError, ValueError, KeyError, TypeError, MemoryError, OverflowError, RecursionError) as error:
     sys.exit(print(f"the air gap file {path} is damaged: {name!r}: {error}"))
 host = f"{sys.platform}/" + {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
-python = "%d.%d" % sys.version_info[:2]
-if host != admin_host or python not in pythons:
-    print(f"{path} is for {admin_host} with Python {', '.join(pythons)}, and needs --admin-host {host} --admin-python {python}")
+if host != admin_host:
+    print(f"{path} is for {admin_host}, and needs --admin-host {host}")
 END
 }
 
-# Debian's Python comes without pip, so the file's uv installs the wheels.
+# A distribution's Python may come without pip, so the file's uv installs the wheels.
 install_from_air_gap() {
   "$python" -m venv --without-pip "$target"
   "$python" -I - "$wheels"/uv-*.whl "$target/uv" <<'END'
@@ -163,17 +165,18 @@ pip_install() {
     fail "pip failed, and nothing was changed" "this computer must reach a Python package index; set https_proxy or PIP_INDEX_URL if it needs them"
 }
 
-remove_wheels() {
-  [ -z "$wheels" ] || rm -rf "$wheels"
+remove_scratch() {
+  rm -rf "$scratch"
 }
 
 restore_previous() {
-  remove_wheels
+  remove_scratch
   in_prefix rm -rf "$target"
   [ ! -d "$previous" ] || in_prefix mv "$previous" "$target"
 }
 
-prefix=/usr/local clouds='' uninstall='' air_gap='' wheels=''
+prefix=/usr/local clouds='' uninstall='' air_gap=''
+save_again='nothing was changed; copy the file again, or create it with: kubeforge air-gap save FILE'
 while [ $# -gt 0 ]; do
   case $1 in
     --prefix) prefix=${2:-} && shift $(($# > 1)) ;;
@@ -215,24 +218,25 @@ if [ "$uninstall" ]; then
   exit
 fi
 
-trap remove_wheels EXIT
+scratch=$(mktemp -d "${TMPDIR:-/tmp}/kubeforge-XXXXXX") wheels=$scratch/wheels
+trap remove_scratch EXIT
 trap 'exit 130' HUP INT TERM
 if [ "$air_gap" ]; then
-  python=$(find_python)
-  [ -n "$python" ] || fail "Python 3.11 to 3.15 was not found" "install it, and name it with PYTHON=... if it is not on the PATH"
   echo "Verifying $air_gap."
-  wheels=$("$python" -I -c 'import tempfile; print(tempfile.mkdtemp(prefix="kubeforge-"))')
+  provide_python
+  mkdir "$wheels"
   problem=$(unpack_wheels "$wheels")
-  [ -z "$problem" ] || fail "$problem" "nothing was changed; copy the file again, or create it with: kubeforge air-gap save FILE"
+  [ -z "$problem" ] || fail "$problem" "$save_again"
   command -v ssh >/dev/null || echo "warning: KubeForge needs OpenSSH's client, and ssh is not on the PATH" >&2
 else
+  provide_python
   install_system_packages
 fi
 # On macOS, Homebrew's and python.org's Pythons always belong to the administrator, and nothing needs sudo.
-if { [ "$needs_root" ] || [ "$(id -u)" = 0 ]; } && [ -d /proc/self ]; then
+if { [ "$needs_root" ] || [ "$(id -u)" = 0 ]; } && [ -d /proc/self ] && [ "${PYTHON:-}" ]; then
   writable=$(user_writable_part "$python") || fail "the owner of $python could not be checked" "name another Python with PYTHON=..."
   [ -z "$writable" ] || fail "\`sudo kubeforge\` would run $python, but a user can change $writable" \
-    "name a Python that belongs to root with PYTHON=..., or install only for that user: ./install.sh --prefix ~/.local"
+    "leave PYTHON out, or install only for that user: ./install.sh --prefix ~/.local"
 fi
 echo "Installing KubeForge into $target."
 in_prefix mkdir -p "$prefix/lib" "$prefix/bin"
@@ -244,12 +248,16 @@ fi
 trap restore_previous EXIT
 in_prefix install -d -m 755 -o "$(id -u)" "$target"
 touch "$target/$marker"
+if [ -d "$scratch/python" ]; then
+  mv "$scratch/python" "$target/python"
+  python=$target/python/bin/python3.15
+fi
 if [ "$air_gap" ]; then install_from_air_gap; else install_from_clone; fi
 version=$("$target/bin/kubeforge" version)
 # `sudo kubeforge` must not run files that a user can change.
 [ -z "$needs_root" ] || as_root chown -hR 0:0 "$target"
 in_prefix ln -sf "$target/bin/kubeforge" "$link"
-trap remove_wheels EXIT
+trap remove_scratch EXIT
 in_prefix rm -rf "$previous"
 
 echo "Installed $link: $version"

@@ -81,7 +81,8 @@ def merge_requirements(*lock_files: str) -> str:
 def build_sbom(source: Path, output: Path) -> None:
     """Write a CycloneDX SBOM of the Python packages for the admin host and the nodes, with all extras."""
     requirements, project = source / "sbom-requirements.txt", source / "sbom-project.toml"
-    requirements.write_text(merge_requirements(*map(Path.read_text, source.glob("requirements/*.txt"))))
+    locks = (source / f"requirements/{name}.txt" for name in ("node", "operator"))
+    requirements.write_text(merge_requirements(*map(Path.read_text, locks)))
     # The tool cannot read a dynamic version.
     pyproject = (source / "pyproject.toml").read_text()
     project.write_text(pyproject.replace('dynamic = ["version"]', f'version = "{__version__}"'))

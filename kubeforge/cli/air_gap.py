@@ -47,10 +47,6 @@ def save_file(
             show_default=False,
         ),
     ] = "",
-    admin_python: Annotated[
-        list[str] | None,
-        typer.Option(metavar="VERSION", help="The Python of that admin host. Default: 3.11 to 3.15."),
-    ] = None,
     helm: Annotated[
         Path | None,
         typer.Option(metavar="PROGRAM", help="Helm for that admin host. Default: the one on the PATH."),
@@ -79,7 +75,6 @@ def save_file(
         admin_host=_choices("--admin-host", [admin_host or installer.this_platform()], installer.PLATFORMS)[
             0
         ],
-        admin_pythons=_choices("--admin-python", admin_python or installer.PYTHONS, installer.PYTHONS),
         images=images,
         skipped_images=tuple(skip_image or ()),
         helm=helm,
@@ -160,7 +155,7 @@ def _describe(contents: air_gap_file.Contents) -> list[str]:
     machines = ", ".join(software.ARCHITECTURES[name] for name in contents.architectures)
     return [
         f"  KubeForge   {contents.version}",
-        f"  admin host  {contents.admin_host} with Python {', '.join(contents.admin_pythons)}",
+        f"  admin host  {contents.admin_host}",
         f"  machines    {machines}",
         *(f"  archive     {name}" for name in contents.image_archives),
     ]

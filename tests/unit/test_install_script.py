@@ -4,6 +4,7 @@ tests/e2e/test_first_run.py runs it with a package index.
 """
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -11,8 +12,24 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.stages.bundle import cpython
+
 SCRIPT = Path(__file__).parents[2] / "install.sh"
-_PROGRAMS = ("awk", "cat", "dirname", "id", "install", "ln", "ls", "mkdir", "mv", "readlink", "rm", "touch")
+_PROGRAMS = (
+    "awk",
+    "cat",
+    "dirname",
+    "id",
+    "install",
+    "ln",
+    "ls",
+    "mkdir",
+    "mktemp",
+    "mv",
+    "readlink",
+    "rm",
+    "touch",
+)
 
 
 def install(prefix, *arguments, python=sys.executable):
@@ -59,3 +76,21 @@ def test_command_for_root_is_not_linked_to_a_python_that_a_user_can_change(tmp_p
     result = install(prefix, python=python)
     assert result.returncode == 1 and f"a user can change {python.parent}\n" in result.stderr
     assert not list((prefix / "lib").iterdir())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere the administrator installs Python")
+def test_damaged_python_download_is_refused_by_name_before_any_change(tmp_path):
+    first = cpython.pinned(platform.machine()).packages[0]
+    (tmp_path / "mirror" / first.path).parent.mkdir(parents=True)
+    (tmp_path / "mirror" / first.path).write_text("half")
+    # The script must not install these on this computer. It stops before it needs more than the copy.
+    for name in ("curl", "unzip", "zstd", "apt-get"):
+        (tmp_path / name).write_text(
+            '#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done; cp "${2#file://}" "$1"\n'
+        )
+        (tmp_path / name).chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin", "CONDA_MIRROR": (tmp_path / "mirror").as_uri()}
+    command = [SCRIPT, "--prefix", tmp_path / "prefix"]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert result.returncode == 1 and f"{first.file_name} does not have the checksum" in result.stderr
+    assert not list(tmp_path.glob("prefix/*/*"))

@@ -3,7 +3,7 @@
     SHA256SUMS       comes first, and has the checksum of every other member
     contents.json    see `Contents`
     install.sh       installs KubeForge from installer/; it verifies the file by the same rules
-    installer/       the wheels of the admin host
+    installer/       the wheels of the admin host, and for Linux its Python
     cache/           entries of the admin host's cache; see `air_gap`
     images/, bin/    image archives, and Helm
 
@@ -36,14 +36,13 @@ _NAME_PART = re.compile(r"(?!\.\.?$)[A-Za-z0-9_.+~@%=,-]{1,255}")
 class Contents(msgspec.Struct, frozen=True, kw_only=True):
     """What a file was saved for.
 
-    `architectures` are the kernel's names. `admin_host` is a
-    platform such as linux/amd64. `image_archives` has the member for each entry of `images.archives`.
+    `architectures` are the kernel's names. `admin_host` is a platform such as linux/amd64.
+    `image_archives` has the member for each entry of `images.archives`.
     """
 
     version: str
     architectures: tuple[str, ...]
     admin_host: str
-    admin_pythons: tuple[str, ...]
     image_archives: dict[str, str] = {}
     skipped_images: tuple[str, ...] = ()
 

@@ -1,4 +1,4 @@
-"""Unpacks CPython from conda-forge's packages: `python conda.py DIRECTORY PACKAGE...`.
+"""Unpacks CPython from conda-forge's packages: `python conda.py DIRECTORY PLACE PACKAGE...`.
 
 Their programs have a placeholder for the directory that they are installed in. Left as it is, OpenSSL would
 read its configuration from a path that may belong to any user.
@@ -8,7 +8,9 @@ Source: conda's package specification (the .conda format, and info/paths.json).
 
 from __future__ import annotations
 
+import compileall
 import json
+import py_compile
 import re
 import sys
 import tarfile
@@ -60,5 +62,19 @@ def _set_prefix(path: Path, entry: dict[str, str], prefix: bytes) -> None:
     path.write_bytes(re.sub(re.escape(placeholder) + rb"[^\0]*", keep_length, content))
 
 
+def unpack_for_admin_host(packages: Mapping[str, Path], directory: Path, prefix: str) -> None:
+    """Like `unpack`, with bytecode and links to the system's CAs. On machines, the role adds the links."""
+    unpack(packages, directory, prefix)
+    (directory / "ssl").mkdir()
+    # The file is for RHEL and its relatives, and the directory for the other distributions.
+    (directory / "ssl/cert.pem").symlink_to("/etc/pki/tls/certs/ca-bundle.crt")
+    (directory / "ssl/certs").symlink_to("/etc/ssl/certs")
+    (directory / "share").symlink_to("/usr/share")
+    mode = py_compile.PycInvalidationMode.UNCHECKED_HASH
+    compileall.compile_dir(directory / "lib", ddir=f"{prefix}/lib", quiet=2, invalidation_mode=mode)
+
+
 if __name__ == "__main__":
-    unpack({path.name: path for path in map(Path, sys.argv[2:])}, Path(sys.argv[1]), sys.argv[1])
+    unpack_for_admin_host(
+        {path.name: path for path in map(Path, sys.argv[3:])}, Path(sys.argv[1]), sys.argv[2]
+    )

@@ -1,32 +1,34 @@
-"""Collects what `install.sh --air-gap` needs: this KubeForge as a wheel, and the wheels of its libraries."""
+"""Collects what `install.sh --air-gap` needs: Python, and the wheels of KubeForge and its libraries."""
 
 from __future__ import annotations
 
 import base64
-import functools
 import hashlib
 import importlib.metadata
 import platform
 import re
 import sys
+import tempfile
 import zipfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
 from packaging.markers import Marker
 
 from kubeforge import __version__, errors, resources
 from kubeforge.config import software
-from kubeforge.stages.bundle import air_gap_file, cache, python_dependencies
+from kubeforge.stages.bundle import air_gap_file, cache, conda, cpython, python_dependencies
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
-"""The versions that run KubeForge on the admin host."""
 PLATFORMS = {
     "linux/amd64": python_dependencies.linux_platforms("x86_64"),
     "linux/arm64": python_dependencies.linux_platforms("aarch64"),
     "darwin/arm64": ["macosx_15_0_arm64"],
 }
 """pip's platform tags for each kind of admin host."""
+_PYTHON_ARCHITECTURES = {f"linux/{name}": kernel for kernel, name in software.ARCHITECTURES.items()}
+_PYTHON_PREFIX = "/usr/local/lib/kubeforge/python"
+"""Where install.sh puts it by default. Elsewhere, `control_plane.lib.tls.trust` finds the CAs."""
 _CLOUD_LIBRARY = re.compile(r"^pulumi-(?:aws|azure|gcp).*\n(?: .*\n)*", re.MULTILINE)
 _ENTRY_WITH_MARKER = re.compile(r"^(?P<pin>\S+) ; (?P<marker>.*)(?P<hashes> \\\n(?: .*\n)+)", re.MULTILINE)
 _INSTALLATION_RECORDS = (
@@ -47,7 +49,7 @@ def this_platform() -> str:
 
 def collect(
     admin_host: str,
-    pythons: Sequence[str],
+    conda_mirror: str,
     store: cache.Cache,
     scratch: Path,
     progress: Callable[[str], None],
@@ -60,38 +62,48 @@ def collect(
     requirements = scratch / "requirements.txt"
     locked = _CLOUD_LIBRARY.sub("", resources.path("requirements/operator.txt").read_text())
 
-    def download(python: str, directory: Path) -> None:
-        description = f"the admin host's packages for Python {python} on {admin_host}"
+    def download(directory: Path) -> None:
+        description = f"the admin host's packages for {admin_host}"
         progress(f"fetching {description}")
-        requirements.write_text(requirements_for_python(locked, python))
+        requirements.write_text(without_markers(locked))
         python_dependencies.download_for_platforms(
-            requirements, directory, python, PLATFORMS[admin_host], description
+            requirements, directory, PLATFORMS[admin_host], description
         )
 
-    wheels: list[Path] = []
-    for python in pythons:
-        key = [locked, admin_host, python]
-        wheels += store.get_or_build("admin-wheels", key, functools.partial(download, python)).glob("*.whl")
+    key = [locked, admin_host, cpython.VERSION]
+    downloaded = sorted(store.get_or_build("admin-wheels", key, download).glob("*.whl"))
+    if architecture := _PYTHON_ARCHITECTURES.get(admin_host):
+        downloaded.append(_python_archive(cpython.pinned(architecture), conda_mirror, store, progress))
     progress("packing KubeForge")
     own_wheel = _write_own_wheel(scratch)
     requirements.write_text(
         f"{locked}kubeforge=={__version__} --hash=sha256:{cache.file_digest(own_wheel)}\n"
     )
-    files = {
-        f"{air_gap_file.INSTALLER}{path.name}": path for path in (requirements, own_wheel, *sorted(wheels))
-    }
+    files = {f"{air_gap_file.INSTALLER}{path.name}": path for path in (requirements, own_wheel, *downloaded)}
     return {"install.sh": _executable_copy(resources.path("install.sh"), scratch), **files}
 
 
-def requirements_for_python(locked: str, python: str) -> str:
-    """Return the entries of a lock file that apply to a Python version, without their markers.
+def _python_archive(
+    lock: cpython.Lock, mirror: str, store: cache.Cache, progress: Callable[[str], None]
+) -> Path:
+    """Return Python in a form that install.sh can unpack with tar alone."""
+    name = f"python-{lock.architecture}.tar.gz"
 
-    pip would evaluate the markers for this computer's Python, whatever version it downloads for.
-    """
-    environment = {"python_version": python, "python_full_version": f"{python}.0"}
+    def pack(directory: Path) -> None:
+        packages = cpython.fetch(lock, mirror, cache.Cache(cache.default_root()), progress)
+        progress("packing the admin host's Python")
+        with tempfile.TemporaryDirectory(dir=directory) as tree:
+            conda.unpack_for_admin_host(packages, Path(tree), _PYTHON_PREFIX)
+            resources.collection_module("archives").pack_archive(Path(tree), directory / name)
+
+    return store.get_or_build("admin-python", [__version__, msgspec.to_builtins(lock)], pack) / name
+
+
+def without_markers(locked: str) -> str:
+    """Return the entries of a lock file that apply to CPython on Linux and macOS, without their markers."""
 
     def select(entry: re.Match[str]) -> str:
-        return entry["pin"] + entry["hashes"] if Marker(entry["marker"]).evaluate(environment) else ""
+        return entry["pin"] + entry["hashes"] if Marker(entry["marker"]).evaluate() else ""
 
     return _ENTRY_WITH_MARKER.sub(select, locked)
 

@@ -72,7 +72,7 @@ def download_wheels(locked: Path, directory: Path, arch: str) -> None:
     Raises: errors.BundleError.
     """
     description = f"the nodes' packages for {arch}"
-    download_for_platforms(locked, directory, cpython.VERSION, linux_platforms(arch), description)
+    download_for_platforms(locked, directory, linux_platforms(arch), description)
 
 
 def linux_platforms(arch: str) -> list[str]:
@@ -81,12 +81,10 @@ def linux_platforms(arch: str) -> list[str]:
     return [*platforms, *(f"manylinux{year}_{arch}" for year in ("2014", "2010", "1")), "any"]
 
 
-def download_for_platforms(
-    locked: Path, directory: Path, python: str, platforms: Sequence[str], description: str
-) -> None:
-    """Like `download_wheels`, for any Python version and platform tags. Raises: errors.BundleError."""
+def download_for_platforms(locked: Path, directory: Path, platforms: Sequence[str], description: str) -> None:
+    """Like `download_wheels`, for any platform tags. Raises: errors.BundleError."""
     command = [*_pip_command(), "download", "--quiet", "--no-deps", "--only-binary=:all:", "--require-hashes"]
-    command += ["--python-version", python, "--implementation", "cp", "--dest", str(directory)]
+    command += ["--python-version", cpython.VERSION, "--implementation", "cp", "--dest", str(directory)]
     for name in platforms:
         command += ["--platform", name]
     _run_command([*command, "--requirement", str(locked)], f"downloading {description}")

@@ -36,7 +36,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     architectures: tuple[str, ...]
     admin_host: str
-    admin_pythons: tuple[str, ...] = installer.PYTHONS
     images: tuple[str, ...] = ()
     skipped_images: tuple[str, ...] = ()
     helm: Path | None = None
@@ -65,10 +64,10 @@ def run(inventory: model.Inventory, target: Path, request: Request, progress: ne
         version=__version__,
         architectures=request.architectures,
         admin_host=request.admin_host,
-        admin_pythons=request.admin_pythons,
         image_archives={name: f"images/archive-{number}" for number, name in enumerate(archives, start=1)},
         skipped_images=request.skipped_images,
     )
+    mirror = inventory.settings.software.conda_mirror
     files = {contents.image_archives[name]: path for name, path in archives.items()}
     if request.helm or needs.uses_helm(inventory):
         files[offline.HELM] = _find_helm(request)
@@ -83,9 +82,7 @@ def run(inventory: model.Inventory, target: Path, request: Request, progress: ne
             (scratch / air_gap_file.CONTENTS).write_bytes(msgspec.json.format(msgspec.json.encode(contents)))
             files = {
                 air_gap_file.CONTENTS: scratch / air_gap_file.CONTENTS,
-                **installer.collect(
-                    request.admin_host, request.admin_pythons, store, scratch / "installer", progress
-                ),
+                **installer.collect(request.admin_host, mirror, store, scratch / "installer", progress),
                 **store.files,
                 **files,
             }

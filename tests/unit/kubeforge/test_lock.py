@@ -8,8 +8,7 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
-from kubeforge.stages.bundle import installer
-from kubeforge.stages.preflight import supported_systems
+from kubeforge.stages.bundle import cpython, installer
 from scripts import lock
 
 PROJECT = tomllib.loads((lock.ROOT / "pyproject.toml").read_text())["project"]
@@ -50,26 +49,20 @@ def test_development_lock_file_pins_same_versions_as_release_lock_file(name):
     assert set(different) <= set(re.findall(r"^[\w-]+", lock.OVERRIDES.read_text(), re.MULTILINE))
 
 
-def test_pinned_numpy_runs_on_cpus_below_x86_64_v2():
-    """From 2.4 on, its wheels die with "Illegal instruction" under `qemu-x86_64 -cpu kvm64`."""
-    for name in lock.requirements_by_lock_file(PROJECT):
-        for python in supported_systems.PYTHON_VERSIONS.values():
-            locked = installer.requirements_for_python((lock.DIRECTORY / f"{name}.txt").read_text(), python)
-            [version] = re.findall(r"^numpy==(\S+)", locked, re.MULTILINE)
-            assert version in Requirement("numpy<2.4").specifier
-
-
-@pytest.mark.parametrize("python", installer.PYTHONS)
-def test_an_air_gap_file_gets_one_version_of_each_package_for_any_admin_python(python):
-    locked = installer.requirements_for_python((lock.DIRECTORY / "operator.txt").read_text(), python)
+def test_an_air_gap_file_gets_one_version_of_each_package():
+    locked = installer.without_markers((lock.DIRECTORY / "operator.txt").read_text())
     packages = re.findall(r"^([\w.-]+)==(\S+) \\\n +--hash", locked, re.MULTILINE)
     assert " ; " not in locked
     assert len(packages) == len(dict(packages)) == locked.count("==")
-    assert dict(packages)["ansible-core"].startswith("2.19." if python in ("3.11", "3.12") else "2.22.")
 
 
-def test_pip_sees_which_pythons_are_supported():
+def test_admin_host_and_machines_have_the_same_python():
     supported = Requirement(f"python{PROJECT['requires-python']}").specifier
-    assert all(map(supported.contains, supported_systems.PYTHON_VERSIONS.values()))
-    assert [f"3.{minor}" for minor in range(30) if f"3.{minor}" in supported] == list(installer.PYTHONS)
-    assert (lock.ROOT / ".python-version").read_text().strip() == installer.PYTHONS[-1]
+    assert [f"3.{minor}" for minor in range(30) if f"3.{minor}" in supported] == [cpython.VERSION]
+    assert (lock.ROOT / ".python-version").read_text().strip() == cpython.VERSION
+    assert set(re.findall(r"(?i)python ?(3\.\d+)", (lock.ROOT / "install.sh").read_text())) == {
+        cpython.VERSION
+    }
+    for architecture in ("x86_64", "aarch64"):
+        versions = {package.name: package.version for package in cpython.pinned(architecture).packages}
+        assert versions["python"].startswith(f"{cpython.VERSION}.") and "libstdcxx" in versions

@@ -4,6 +4,7 @@ import hashlib
 import io
 import json
 import os
+import platform
 import subprocess
 import sys
 import tarfile
@@ -12,14 +13,12 @@ from pathlib import Path
 import pytest
 
 from kubeforge import __version__, errors, resources
-from kubeforge.stages.bundle import air_gap, air_gap_file, cache, installer
+from kubeforge.stages.bundle import air_gap, air_gap_file, cache
 
 _CONTENTS = {
     "version": __version__,
     "architectures": ["x86_64"],
-    "pythons": ["3.13"],
-    "admin_host": installer.this_platform(),
-    "admin_pythons": ["3.0"],
+    "admin_host": "plan9/amd64",
 }
 _ENTRY = f"cache/{cache.entry_name('downloads', 'key')}/{'long-' * 25}name"
 _MEMBERS = {"contents.json": json.dumps(_CONTENTS).encode(), "installer/a.whl": b"wheel", _ENTRY: b"etcd"}
@@ -152,10 +151,10 @@ def test_unpacked_files_are_neither_setuid_nor_writable_by_others(tmp_path, root
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"version": "9.0.0", "pythons": None}, "saved by KubeForge 9.0.0"),
+        ({"version": "9.0.0", "admin_host": None}, "saved by KubeForge 9.0.0"),
         ({"architectures": ["vax"]}, "invalid architectures"),
         ({"image_archives": {"a.tar": "../../../../../site.tar"}}, "it lacks"),
-        ({"pythons": 3}, "contents.json is invalid"),
+        ({"admin_host": 3}, "contents.json is invalid"),
     ],
 )
 def test_unusable_contents_are_refused(tmp_path, root, change, reason):
@@ -207,11 +206,11 @@ def test_only_long_unused_files_leave_the_cache(tmp_path, root):
     assert (old.files.exists(), recent.files.exists()) == (False, True)
 
 
-def run_install_script(directory, file):
+def run_install_script(directory, file, python=sys.executable):
     (directory / "tmp").mkdir()
     prefix = directory / "prefix"
     command = [resources.path("install.sh"), "--prefix", prefix, "--air-gap", file]
-    environment = {"PATH": "/usr/bin:/bin", "PYTHON": sys.executable, "TMPDIR": str(directory / "tmp")}
+    environment = {"PATH": "/usr/bin:/bin", "PYTHON": python, "TMPDIR": str(directory / "tmp")}
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 1 and "Traceback" not in result.stderr
     assert not [*prefix.glob("*/*"), *(directory / "tmp").iterdir(), *directory.rglob("escaped")]
@@ -229,10 +228,21 @@ def test_install_script_writes_no_hostile_member(tmp_path, case):
         (lambda data: data.replace(b"etcd", b"ETCD"), f"{_ENTRY}': it has the wrong checksum"),
         (lambda data: data[: data.index(b"etcd") + 2], f"{_ENTRY}': unexpected end of data"),
         (lambda data: b"text", "is damaged"),
-        (lambda data: data, "with Python 3.0, and needs --admin-host"),
+        (lambda data: data, "is for plan9/amd64, and needs --admin-host"),
     ],
 )
 def test_install_script_refuses_an_unusable_file_before_any_change(tmp_path, damage, reason):
     path = save(tmp_path)
     path.write_bytes(damage(path.read_bytes()))
     assert reason in run_install_script(tmp_path, path)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the file has a Python only for Linux")
+@pytest.mark.parametrize(
+    ("architecture", "reason"),
+    [(platform.machine(), ".tar.gz': it has the wrong checksum"), ("vax", "has no Python for this computer")],
+)
+def test_install_script_checks_the_files_python_before_it_runs_it(tmp_path, architecture, reason):
+    path = save(tmp_path, _MEMBERS | {f"installer/python-{architecture}.tar.gz": b"interpreter"})
+    path.write_bytes(path.read_bytes().replace(b"interpreter", b"INTERPRETER"))
+    assert reason in run_install_script(tmp_path, path, python="")
