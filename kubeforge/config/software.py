@@ -122,7 +122,7 @@ class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
     air_gap: str = ""
     """The file from `kubeforge air-gap save`, which [replaces all downloads](air-gap.md)."""
     system_packages: Literal["auto", "distribution", "bundled"] = "auto"
-    """Where [Python and the network tools](distributions.md) come from. `auto` takes the distribution's
+    """Where [the network tools](distributions.md) come from. `auto` takes the distribution's
     packages on Debian and Ubuntu, and the bundled ones elsewhere."""
     debian_mirror: str = ""
     """The URL of the Debian mirror from which the admin host takes the bundled packages and restic."""

@@ -156,6 +156,10 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
         new_machines.forget_recreated(context, outcome)
         new_machines.forget_nodeless(context, plan.inventory, plan.membership.already_left)
         raise
+    if "bundle" in outcome.stages:  # A damaged download must stop the run before any machine is changed.
+        mirror, store = wanted.settings.software.conda_mirror, air_gap.store_for(wanted)
+        for python in observed.software.pythons.values():
+            cpython.fetch(python, mirror, store, lambda text: context.reporter.step("", text))
     preflight.cache_facts(state, observed.facts)
     if blocking := kubelet_certificates.enable_verification(
         plan.inventory, observed.facts, state, context.now

@@ -19,7 +19,11 @@ from tests.unit.kubeforge.operations.images import made as image_archives
 
 # These modules hold checks that several test files run, and their failures should show the values.
 pytest.register_assert_rewrite(
-    "tests.e2e.node_access", "tests.e2e.power_loss", "tests.e2e.upgrade_traffic", "tests.e2e.workload_checks"
+    "tests.e2e.node_access",
+    "tests.e2e.power_loss",
+    "tests.e2e.services_python",
+    "tests.e2e.upgrade_traffic",
+    "tests.e2e.workload_checks",
 )
 
 _HERE = Path(__file__).parent

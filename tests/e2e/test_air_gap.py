@@ -132,10 +132,7 @@ class Internet:
         mirror = {"mirrors": [f"http://{self.registry.host}"], "fallback": False}
         inventory["all"]["vars"]["kubeforge"]["registries"] = {"registry.example.com": mirror}
         (self.directory / "inventory.yml").write_text(yaml.safe_dump(inventory))
-        python = run(
-            "/usr/bin/python3", "-c", "import sys; print('%d.%d' % sys.version_info[:2])"
-        ).stdout.strip()
-        options = [f"--arch={releases.ARCH}", f"--admin-python={python}"]
+        options = [f"--arch={releases.ARCH}"]
         environment = {"PATH": f"{self.directory}:{os.environ['PATH']}", "PYTHONPATH": str(python_path)}
         command = ["env", "-C", self.directory, *kubeforge_command(), "air-gap", "save", file, *options]
         run(*command, seconds=900, environment=environment)

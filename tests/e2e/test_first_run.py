@@ -1,6 +1,6 @@
 """The commands of the README and the tutorial work as they are printed, for a sudo user on a bare machine.
 
-The machines have empty caches, and reach only the package mirror and the Python package index. So the test
+The machines have empty caches, and reach only the package mirror, conda-forge and PyPI. So the test
 sets `software` in each inventory: containerd comes from the distribution, and the tools from a directory.
 """
 
@@ -21,7 +21,7 @@ import yaml
 from pip._internal.models.index import PyPI
 
 from kubeforge.config import schema, software
-from kubeforge.stages.bundle import cache, pip_settings
+from kubeforge.stages.bundle import cache, cpython, pip_settings
 from kubeforge.stages.provision.local import podman_containers
 from tests.e2e import machines
 from tests.e2e.cluster import (
@@ -92,6 +92,7 @@ def bare_server(directory: Path, name: str, hosts: Mapping[str, int]) -> Iterato
     index = pip_settings.read(os.environ).get("index-url", PyPI.simple_url)
     index_hosts = [str(urllib.parse.urlsplit(index).hostname)]
     index_hosts += [PyPI.file_storage_domain] if index_hosts == [PyPI.netloc] else []
+    index_hosts += [str(urllib.parse.urlsplit(cpython.CHANNEL).hostname)]
     with machines.provision_servers(directory, name, subnet, addresses, "bare", mirror=True) as servers:
         release = os.environ.get("E2E_RELEASE") or "bookworm"
         egress.restrict_egress(name, subnet, mirror_for=release, hosts=index_hosts)

@@ -15,6 +15,7 @@ import yaml
 
 from kubeforge import errors
 from kubeforge.stages.provision.local import cgroups, network, podman_containers
+from tests.e2e import services_python
 from tests.e2e.cluster import (
     Cluster,
     container,
@@ -69,6 +70,13 @@ def test_pod_that_is_not_root_binds_port_80_pings_and_has_a_finite_file_limit(cl
     cluster.wait("pod/unprivileged", condition="jsonpath={.status.phase}=Succeeded", namespace="default")
     first_group, last_group, open_files = map(int, cluster.kubectl("logs", "unprivileged").split())
     assert first_group <= 1000 <= last_group and open_files <= 1048576
+
+
+test_services_run_on_our_python = services_python.check_services_run_on_our_python_with_its_own_libraries
+test_python_trusts_the_machines_cas = (
+    services_python.check_webhook_without_ca_bundle_is_verified_with_the_machines_cas
+)
+test_python_answers_a_bad_certificate = services_python.check_client_certificate_of_another_ca_gets_401
 
 
 def test_second_up_command_changes_nothing(cluster: Cluster) -> None:

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, python_dependencies
+from kubeforge.stages.bundle import cache, cpython
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.provision.local import podman_containers
 from kubeforge.state import local as states
@@ -86,16 +86,22 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     directory = tmp_path_factory.mktemp("this-machine")
     with machines.provision_servers(directory, "e2e-this", "10.95.0.0/24", _ADDRESSES) as servers:
         server = Server(servers)
-        version = server.shell("python3 -c 'import sys; print(*sys.version_info[:2], sep=\".\")'").strip()
-        target = python_dependencies.Target(version, server.shell("uname -m").strip())
-        bundle.run([target], ImageSettings(), states.ClusterState(directory / "state"), lambda text: None)
+        python, state = (
+            cpython.pinned(server.shell("uname -m").strip()),
+            states.ClusterState(directory / "state"),
+        )
+        bundle.run([python], ImageSettings(), state, lambda text: None)
+        run("sh", REPOSITORY / "scripts/fetch-python.sh", directory / "python", "/srv/python", seconds=600)
+        server.copy(directory / "python", "/srv/python")
         uv = Path(sys.executable).with_name("uv")
-        options = ("--python", sys.executable, "--python-version", version, "--target", directory / "site")
+        options = ("--python", sys.executable, "--target", directory / "site")
         run(uv, "pip", "install", "--quiet", *options, REPOSITORY, seconds=600)
         shutil.rmtree(directory / "site/ziglang")  # It is large, and the images come from the cache.
-        site = f"/srv/tools/lib/python{version}/site-packages"
+        site = f"/srv/tools/lib/python{cpython.VERSION}/site-packages"
         server.copy(directory / "site", site)
-        server.shell(f"python3 -m venv --without-pip /srv/tools; mv {site}/bin/* /srv/tools/bin/")
+        server.shell(
+            f"/srv/python/bin/python3 -m venv --without-pip /srv/tools; mv {site}/bin/* /srv/tools/bin/"
+        )
         server.shell("systemctl stop ssh.socket || true; systemctl stop ssh.service")
         yield server
 

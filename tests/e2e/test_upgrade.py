@@ -21,7 +21,7 @@ from kubeforge.inventory import load
 from kubeforge.operations.membership import credentials
 from kubeforge.stages.bundle import release
 from kubeforge.state import local as states
-from tests.e2e import node_access, power_loss, shared_host, workload_checks
+from tests.e2e import node_access, power_loss, services_python, shared_host, workload_checks
 from tests.e2e.busy import update_settings
 from tests.e2e.cluster import (
     ON_THIS_DISK,
@@ -39,11 +39,15 @@ from tests.support import egress
 FIRST, NEWEST = RELEASED[0], RELEASED[-1]
 TOO_SLOW = (4, 7, 8)
 """The first release's exit codes for machines, services and checks that do not answer in time."""
+_RENEW = "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal"
+_RENEW_NOW = f"{_RENEW} --renew-before={400 * 86400}"
 #: These check the upgraded cluster, which runs the same code after each upgrade. Other tests always run.
 _ONLY_FROM = {
     "test_upgrade_is_refused_until_the_shared_host_is_listed": {NEWEST},
     "test_shared_host_serves_both_namespaces_after_the_upgrade": {NEWEST},
     "test_shared_host_serves_both_namespaces_after_the_rollback": {NEWEST},
+    "test_worker_renews_its_certificates_after_the_upgrade": {NEWEST},
+    "test_python_trusts_the_machines_cas": {NEWEST},
     "test_a_service_answers_pods": {NEWEST},
     "test_stateful_pods_start_in_order": {NEWEST},
     "test_containers_are_restarted": {NEWEST},
@@ -172,8 +176,19 @@ def test_shared_host_serves_both_namespaces_after_the_upgrade(cluster: Cluster) 
     shared_host.expect_both_namespaces(cluster)
 
 
+def test_worker_renews_its_certificates_after_the_upgrade(cluster: Cluster) -> None:
+    read_proxy = ("cat", "/etc/kubernetes/kube-proxy.conf")
+    before = cluster.on("w1", *read_proxy)
+    cluster.on("w1", _RENEW_NOW, seconds=180)
+    assert cluster.on("w1", *read_proxy) != before
+
+
 # These run on the upgraded cluster here, and on a new one in their own modules.
 web = workload_checks.web
+test_services_run_on_our_python = services_python.check_services_run_on_our_python_with_its_own_libraries
+test_python_trusts_the_machines_cas = (
+    services_python.check_webhook_without_ca_bundle_is_verified_with_the_machines_cas
+)
 test_a_service_answers_pods = workload_checks.check_service_is_reachable_from_pod_by_ip_and_all_dns_names
 test_stateful_pods_start_in_order = (
     workload_checks.check_stateful_set_pods_start_in_order_and_resolve_each_other_by_dns
@@ -264,6 +279,5 @@ def test_worker_renews_its_certificates_after_the_rollback(cluster: Cluster, com
     if (
         commit in RELEASED[RELEASED.index(LAST_WITH_SHARED_PROXY) :]
     ):  # The program has moved since the first releases.
-        renew = "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal"
-        cluster.on("w1", f"{renew} --renew-before={400 * 86400}", seconds=180)
+        cluster.on("w1", _RENEW_NOW, seconds=180)
         assert cluster.on("w1", *read_proxy) != before

@@ -23,7 +23,7 @@ from kubeforge import waiting
 from kubeforge.cli import error_reporting, main
 from kubeforge.operations.migration import api_address
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.bundle import release
+from kubeforge.stages.bundle import cpython, release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.software import debian_restic, packages
 from kubeforge.state import encryption
@@ -92,12 +92,16 @@ def _replace_bundles(patch: pytest.MonkeyPatch, release_name: str) -> None:
         targets: Sequence[Any], images: object, state: states.ClusterState, *_: object, **__: object
     ) -> Any:
         folder = states.make_dir(state.bundle_dir / release_name)
-        (folder / "manifest.json").write_text(json.dumps({"target": {"python": "3.11"}, "files": {}}))
+        (folder / "manifest.json").write_text(json.dumps({"target": {"python": "3.15"}, "files": {}}))
         fields = {"folder": folder, "checksum": release_name, "runtime": release_name, "images": ()}
-        return {target: bundles.Bundle(target=target, **fields) for target in targets}
+        return {
+            item.architecture: bundles.Bundle(architecture=item.architecture, **fields) for item in targets
+        }
 
     patch.setattr(release, "release_name", lambda: release_name)
     patch.setattr(bundles, "run", build)
+    patch.setattr(cpython, "fetch", lambda *_: {})
+    patch.setattr(cpython, "newest", lambda architecture, *_: cpython.pinned(architecture))
     restic = packages.installed_package("restic", debian_restic.VERSION, f"{packages.ROOT}/restic-0.18.0-0")
     patch.setattr(debian_restic, "fetch_package", lambda *_: restic)
 

@@ -19,14 +19,12 @@ import yaml
 from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load, model
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.bundle import python_dependencies
+from kubeforge.stages.bundle import cpython, python_dependencies
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import variables
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.local import apt_sources
 from kubeforge.stages.software import stage as software
 from kubeforge.state import local as state
 
@@ -53,15 +51,11 @@ def create(inventory: model.Inventory, directory: state.ClusterState, target: Pa
     admin = certificate_files.client_pair_from_kubeconfig(directory.super_admin_kubeconfig.read_text())
     assert admin is not None
     state.write_atomic(target.parent.parent / "admin.pem", admin.certificate + admin.key)
-    release = apt_sources.RELEASES[inventory.settings.local.release]
-    python = python_dependencies.Target(
-        python=supported_systems.PYTHON_VERSIONS[release.distribution.id, release.version],
-        arch=python_dependencies.host_arch(),
-    )
+    python = cpython.pinned(python_dependencies.host_arch())
     bundles = bundle.run([python], inventory.settings.images, directory, lambda step: print_step("", step))
-    software.run(inventory, {m.name: python.arch for m in inventory.machines}, directory, print_step)
+    software.run(inventory, {m.name: python.architecture for m in inventory.machines}, directory, print_step)
     data = variables.build_ansible_inventory(
-        inventory, directory, {m.name: bundles[python] for m in inventory.cluster}
+        inventory, directory, {m.name: bundles[python.architecture] for m in inventory.cluster}
     )
     data["all"]["vars"]["ansible_ssh_common_args"] = f"-o UserKnownHostsFile={directory.known_hosts}"
     target.parent.mkdir(parents=True, exist_ok=True)

@@ -31,6 +31,7 @@ class Changes(msgspec.Struct, frozen=True):
     switch: switching.Switch = switching.Switch()
     base_trees: dict[str, base_tree.Lock] = {}
     pythons: dict[str, cpython.Lock] = {}
+    python_changes: tuple[str, ...] = ()
 
 
 def prepare_software_changes(
@@ -104,7 +105,7 @@ def prepare_software_changes(
         inventory.settings.software, state, {found.arch for found in nodes}, updates=updates_packages
     )
     etcd_steps = etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress)
-    return Changes(etcd_steps, switch_plan, locks, pythons)
+    return Changes(etcd_steps, switch_plan, locks, pythons, tuple(cpython.describe_changes(state, pythons)))
 
 
 def _own_api_minors(

@@ -93,7 +93,7 @@ def newest(architecture: str, mirror: str = "", seconds: float = _LOOKUP_SECONDS
         [mirror or CHANNEL],
         _SPECS,
         gateway=rattler.Gateway(cache.default_root() / "conda-index"),
-        platforms=[rattler.Platform(_PLATFORMS[architecture]), rattler.Platform("noarch")],
+        platforms=[rattler.Subdir(_PLATFORMS[architecture]), rattler.Subdir("noarch")],
         virtual_packages=system,
     )
     try:
@@ -146,16 +146,25 @@ def choose_locks(
 
     An air gap file has the release's. Raises: errors.BundleError, errors.StateError.
     """
-    chosen = {architecture: pinned(architecture) for architecture in architectures}
+    # Preflight refuses other CPUs.
+    chosen = {name: pinned(name) for name in architectures if name in _PLATFORMS}
     if settings.air_gap:
         return chosen
     for architecture, own in read_locks(state).items():
         if architecture in chosen and own.python == VERSION and not chosen[architecture].updates_of(own):
             chosen[architecture] = own
-    for architecture in architectures if updates else ():
+    for architecture in list(chosen) if updates else ():
         if (candidate := newest(architecture, settings.conda_mirror)).updates_of(chosen[architecture]):
             chosen[architecture] = candidate
     return chosen
+
+
+def describe_changes(state: states.ClusterState, chosen: Mapping[str, Lock]) -> Iterator[str]:
+    """Yield a line for each architecture whose machines get another build. Raises: errors.StateError."""
+    for architecture, old in read_locks(state).items():
+        if added := [item for item in chosen.get(architecture, old).packages if item not in old.packages]:
+            names = ", ".join(f"{item.name} {item.version}" for item in added)
+            yield f"install another build of the services' Python for {architecture}: {names}"
 
 
 def fetch(lock: Lock, mirror: str, store: cache.Cache, progress: Callable[[str], None]) -> dict[str, Path]:

@@ -376,6 +376,7 @@ def _cluster_items(observed: Observed, membership: Membership) -> Iterator[Item]
     yield from (
         Item(kind="other", text=text) for text in kubernetes_version.describe_steps(inventory, switch)
     )
+    yield from (Item(kind="package", text=text) for text in observed.software.python_changes)
     if versions := ", then ".join(step.version for step in observed.software.etcd_steps):
         text = f"back up etcd, and upgrade one member at a time to {versions}; this cannot be rolled back"
         yield Item(kind="other", text=text)

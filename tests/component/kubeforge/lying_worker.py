@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from kubeforge import api_session
 from kubeforge.cli import common
 from kubeforge.inventory import load, members
-from kubeforge.stages.bundle import release
+from kubeforge.stages.bundle import cpython, release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.pki import stage as pki
 from kubeforge.state import identity
@@ -181,13 +181,12 @@ class Cluster:
         monkeypatch.setattr(common, "working", lambda *arguments, **options: contextlib.nullcontext(session))
         monkeypatch.setattr(common, "refresh_state", lambda *arguments: ())
         folder = self.directory / "bundle"
-        states.write_atomic(folder / "manifest.json", json.dumps({"target": {"python": "3.11"}, "files": {}}))
+        states.write_atomic(folder / "manifest.json", json.dumps({"target": {"python": "3.15"}, "files": {}}))
         fields = {"folder": folder, "checksum": "0", "runtime": "0", "images": ()}
-        monkeypatch.setattr(
-            bundles,
-            "run",
-            lambda targets, *_, **__: {target: bundles.Bundle(target=target, **fields) for target in targets},
-        )
+        built = {name: bundles.Bundle(architecture=name, **fields) for name in ("x86_64", "aarch64")}
+        monkeypatch.setattr(bundles, "run", lambda *_, **__: built)
+        monkeypatch.setattr(cpython, "fetch", lambda *_: {})
+        monkeypatch.setattr(cpython, "newest", lambda architecture, *_: cpython.pinned(architecture))
 
     def machine_file(self, name, release_name=""):
         role = "control_plane" if name == "cp1" else "workers"

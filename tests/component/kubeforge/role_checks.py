@@ -11,7 +11,6 @@ import msgspec
 import yaml
 
 from kubeforge.inventory import load, model
-from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import ansible, variables
 from kubeforge.state import local as states
@@ -64,13 +63,15 @@ def run(
     inventory = msgspec.structs.replace(load.load(inventory_file), migration=migration)
     state = states.ClusterState(directory / "state")
     bundle = bundles.Bundle(
-        target=python_dependencies.Target("3.11", "x86_64"),
+        architecture="x86_64",
         folder=directory,
         checksum="c",
         runtime="r",
         images=(("localhost/kubeforge/pause:1", "pause.tar"),),
     )
-    (directory / "manifest.json").write_text(json.dumps({"target": {"python": "3.11", "arch": "x86_64"}}))
+    (directory / "manifest.json").write_text(
+        json.dumps({"target": {"python": "3.15", "interpreter": "i", "arch": "x86_64"}})
+    )
     data = variables.build_ansible_inventory(
         inventory, state, {machine.name: bundle for machine in inventory.cluster}
     )

@@ -26,11 +26,11 @@ from kubeforge.operations.images import stage as image_stage
 from kubeforge.stages.addons import sources
 from kubeforge.stages.base_tree import build, debian_archive
 from kubeforge.stages.base_tree import stage as base_tree
-from kubeforge.stages.bundle import air_gap, air_gap_file, cache, installer, oci, python_dependencies
+from kubeforge.stages.bundle import air_gap, air_gap_file, cache, cpython, installer, oci, python_dependencies
 from kubeforge.state import local as states
 from kubeforge.workflows.air_gap import check, needs
 from tests.component.kubeforge.addon_site import program_directory
-from tests.support import registry, releases
+from tests.support import conda_channel, registry, releases
 
 _PROGRAMS = {
     "etcd": ("etcd", "etcdctl"),
@@ -132,6 +132,9 @@ def site(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     monkeypatch.setattr(python_dependencies, "_run_command", run_pip)
+    python = conda_channel.publish_python(tmp_path / "mirror-of-conda")
+    monkeypatch.setattr(cpython, "pinned", lambda architecture: python)
+    monkeypatch.setattr(cpython, "CHANNEL", str(tmp_path / "mirror-of-conda"))
     monkeypatch.setattr(installer, "collect", lambda *arguments: {})
     monkeypatch.setattr("kubeforge.stages.bundle.native_encoder._build", lambda _, arch, path: path.touch())
     with contextlib.closing(registry.Registry()) as images:
@@ -205,7 +208,7 @@ def test_everything_that_is_missing_is_named_before_a_machine_is_reached(site, c
 
 def test_machine_of_another_architecture_is_named(site):
     site.save()
-    found = types.SimpleNamespace(arch="aarch64", python_version="3.13")
+    found = types.SimpleNamespace(arch="aarch64")
     with pytest.raises(air_gap.Missing, match="the files for cp1, which need --arch arm64"):
         check.require_machines(load.load(site.inventory()), {"cp1": found})
 
@@ -299,7 +302,6 @@ def test_kustomization_uses_the_saved_kubectl_and_no_remote_base(site):
     ("option", "code", "message"),
     [
         ("--arch=vax", 64, "--arch cannot be vax"),
-        ("--admin-python=2.7", 64, "choose from: 3.11"),
         ("--image=A B", 64, "not a valid image name"),
         ("--arch=arm64", 6, "cannot download"),
         (f"--helm={__file__}", 6, "is not Helm's own program for linux/amd64"),

@@ -96,7 +96,7 @@ def test_release_moves_to_an_air_gap_file_and_back_without_an_upgrade(
 
     store = air_gap.RecordingStore(tmp_path / "cache", tmp_path / "scratch")
     sources.read(site.inventory(addon), store)
-    contents = {"version": __version__, "architectures": ["x86_64"], "pythons": [], "admin_pythons": []}
+    contents = {"version": __version__, "architectures": ["x86_64"]}
     (tmp_path / "contents.json").write_text(json.dumps(contents | {"admin_host": installer.this_platform()}))
     program = (tmp_path / "programs/helm").rename(tmp_path / "helm")
     files = {"contents.json": tmp_path / "contents.json", offline.HELM: program, **store.files}

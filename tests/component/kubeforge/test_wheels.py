@@ -9,31 +9,28 @@ import pytest
 
 from kubeforge import errors, resources
 from kubeforge.stages.bundle import python_dependencies, wheel
-from kubeforge.stages.preflight import checks, supported_systems
+from kubeforge.stages.preflight import checks
 
 LOCK = resources.path("requirements/node.txt")
 EXTRAS = ("tracing", "node-aws", "node-azure", "node-gcp")
 
 
 @pytest.mark.parametrize("arch", checks.ARCHITECTURES)
-@pytest.mark.parametrize("python", sorted(set(supported_systems.PYTHON_VERSIONS.values())))
-def test_every_requirement_has_a_wheel(python: str, arch: str) -> None:
+def test_every_requirement_has_a_wheel(arch: str) -> None:
     requirements = wheel.read_node_package(EXTRAS).requirements
-    locked = python_dependencies.resolve_requirements(
-        requirements, python_dependencies.Target(python, arch), LOCK
-    )
+    locked = python_dependencies.resolve_requirements(requirements, arch, LOCK)
     assert {line.partition(" ")[0] for line in locked.splitlines()} >= set(requirements)
 
 
 def test_wheel_with_wrong_hash_is_rejected(tmp_path: Path) -> None:
-    target = python_dependencies.Target("3.11", python_dependencies.host_arch())
-    locked = python_dependencies.resolve_requirements(["tzdata"], target, LOCK)
-    python_dependencies.download_wheels(_write_file(tmp_path / "good.txt", locked), tmp_path / "good", target)
+    arch = python_dependencies.host_arch()
+    locked = python_dependencies.resolve_requirements(["tzdata"], arch, LOCK)
+    python_dependencies.download_wheels(_write_file(tmp_path / "good.txt", locked), tmp_path / "good", arch)
     assert [path.name[:7] for path in (tmp_path / "good").iterdir()] == ["tzdata-"]
     tampered = re.sub(r"sha256:\w{64}", f"sha256:{'0' * 64}", locked)
     with pytest.raises(errors.BundleError, match="downloading the nodes' packages"):
         python_dependencies.download_wheels(
-            _write_file(tmp_path / "other.txt", tampered), tmp_path / "other", target
+            _write_file(tmp_path / "other.txt", tampered), tmp_path / "other", arch
         )
 
 

@@ -4,9 +4,7 @@ import pytest
 
 from tests.e2e.cluster import eventually, idle_pod, web_deployment
 from tests.e2e.years.aged_cluster import (
-    follow_manual,
     reboot,
-    wait_for_diagnosis,
     wait_until_healthy,
 )
 
@@ -65,14 +63,9 @@ def test_a_machine_is_upgraded_to_debian_13_in_place(aged):
     name = "cp3" if "cp3" in cluster.addresses else "node1"
     cluster.on(name, UPGRADE, seconds=1800)
     reboot(cluster, name)
-    wait_for_diagnosis(cluster, "its services use Python 3.11, but debian 13 has 3.13")
-    eventually(
-        lambda: cluster.on(name, "systemctl is-active kubelet", expect=None) == "active\n", what="kubelet"
-    )
-    assert "Python 3.11" in cluster.kubeforge("doctor", expect=4).stderr
-    follow_manual(cluster, "The services' Python is outdated or missing")
+    cluster.up()
     wait_until_healthy(cluster, checksum)
-    assert "3.13" in cluster.on(name, "readlink /opt/kubeforge/venv/bin/python3")
+    assert "/opt/kubeforge/packages/python-" in cluster.on(name, "readlink /opt/kubeforge/venv/bin/python3")
 
 
 @pytest.mark.only_on("single")

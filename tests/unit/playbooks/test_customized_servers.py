@@ -24,10 +24,11 @@ def test_remote_programs_tolerate_strict_umask_and_login_output(tmp_path, monkey
 
 
 def test_unreadable_service_directories_get_their_mode_fixed(tmp_path):
-    params = {"root": str(tmp_path), "python": "3.11", "packages": "p", "services": "s"}
-    (tmp_path / "packages/p").mkdir(parents=True)
-    (tmp_path / "services/s/lib/python3.11/site-packages").mkdir(parents=True)
-    runtime.activate_virtualenv(str(tmp_path), f"{tmp_path}/services/s", f"{tmp_path}/packages/p", "3.11")
+    params = {"root": str(tmp_path), "python": "3.15", "interpreter": "i", "packages": "p", "services": "s"}
+    for name in ("p", "python-i"):
+        (tmp_path / "packages" / name).mkdir(parents=True)
+    (tmp_path / "services/s/lib/python3.15/site-packages").mkdir(parents=True)
+    runtime.run(params, False)
     (tmp_path / "services").chmod(0o700)
     assert runtime.run(params, False)["changed"]
     assert (tmp_path / "services").stat().st_mode & 0o777 == 0o755
@@ -35,10 +36,10 @@ def test_unreadable_service_directories_get_their_mode_fixed(tmp_path):
 
 
 def test_service_files_are_synced_to_disk_before_symlink_switch(tmp_path, monkeypatch):
-    (tmp_path / "s/lib/python3.11/site-packages").mkdir(parents=True)
+    (tmp_path / "s/lib/python3.15/site-packages").mkdir(parents=True)
     synced = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.path.lexists(tmp_path / "venv")))
-    runtime.activate_virtualenv(str(tmp_path), f"{tmp_path}/s", "/packages", "3.11")
+    runtime.activate_virtualenv(str(tmp_path), f"{tmp_path}/s", "/packages", "3.15", "/python/bin")
     assert synced.count(False) >= 4 and synced[-1]
 
 

@@ -7,9 +7,9 @@ import hashlib
 import json
 import os
 import random
+import shutil
 import sys
 import zipfile
-from pathlib import Path
 
 import pytest
 import yaml
@@ -36,7 +36,7 @@ def archive(tmp_path):
 
 
 def test_services_archive_is_unpacked_into_directory(archive, tmp_path):
-    runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
+    runtime.unpack(str(archive), str(tmp_path / "services/a"))
     assert sorted(os.listdir(tmp_path / "services/a")) == [runtime.CONTENTS, "__pycache__", "module.py"]
     assert (tmp_path / "services/a/module.py").read_bytes() == CONTENT
 
@@ -52,18 +52,42 @@ def test_services_archive_is_unpacked_into_directory(archive, tmp_path):
 def test_damaged_services_archive_is_reported_and_leaves_no_files(archive, tmp_path, spoil, cause):
     archive.write_bytes(spoil(archive.read_bytes()))
     with pytest.raises(Failure, match=f"the services cannot be unpacked in .*{cause}"):
-        runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
+        runtime.unpack(str(archive), str(tmp_path / "services/a"))
     assert os.listdir(tmp_path / "services") == []
 
 
 def test_omitted_package_changes_only_the_archive_of_the_dependencies(tmp_path):
     checksums = {f"wheels/{name}-1.whl": "0" for name in ("kubeforge", "numpy", "numpy_extras")}
     whole, smaller = (
-        split_bundle_into_parts(tmp_path, checksums, "3.11", "/opt", omitted) for omitted in ([], ["numpy"])
+        split_bundle_into_parts(tmp_path, checksums, "3.15", "/opt", omitted) for omitted in ([], ["numpy"])
     )
     assert [path.name for path in smaller["packages"].wheels] == ["numpy_extras-1.whl"]
     assert smaller["packages"].digest != whole["packages"].digest
     assert smaller["services"].digest == whole["services"].digest
+
+
+def uploads(archive):
+    return {f"{layer}_archive": str(archive) for layer in ("interpreter", "packages", "services")}
+
+
+def test_previous_python_stays_while_services_or_a_saved_release_use_it(archive, tmp_path):
+    root = tmp_path / "opt"
+
+    def install(name, python):
+        shutil.rmtree(tmp_path / "tree/lib", ignore_errors=True)
+        (tmp_path / f"tree/lib/python{python}/site-packages").mkdir(parents=True)
+        pack_archive(tmp_path / "tree", archive)
+        params = {"root": str(root), "python": python, "interpreter": name, "packages": "p", "services": name}
+        runtime.run(params | uploads(archive), False)
+        return sorted(path.name.removeprefix("python-") for path in root.glob("packages/python-*"))
+
+    install("a", "3.14")
+    (root / "releases/old").mkdir(parents=True)
+    (root / "releases/old/venv").symlink_to(root / "services/a")
+    assert install("b", "3.15") == ["a", "b"]
+    assert (root / "venv/lib/python3.14").resolve() == root / "services/a/lib/python3.14"
+    assert install("c", "3.15") == ["a", "b", "c"]
+    assert install("d", "3.15") == ["a", "c", "d"]
 
 
 SPOILERS = {
@@ -76,12 +100,11 @@ SPOILERS = {
 
 @pytest.mark.parametrize("damage", SPOILERS)
 def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_path, damage):
-    python = Path("/usr/bin/python3").resolve().name.removeprefix("python")
-    (tmp_path / f"tree/lib/python{python}/site-packages").mkdir(parents=True)
+    (tmp_path / "tree/lib/python3.15/site-packages").mkdir(parents=True)
     pack_archive(tmp_path / "tree", archive)
     root = tmp_path / "opt"
-    params = {"root": str(root), "python": python, "packages": "p", "services": "s"}
-    uploaded = params | {"packages_archive": str(archive), "services_archive": str(archive)}
+    params = {"root": str(root), "python": "3.15", "interpreter": "i", "packages": "p", "services": "s"}
+    uploaded = params | uploads(archive)
 
     def installed():
         paths = (path for layer in ("packages", "services") for path in (root / layer).rglob("*"))
@@ -89,7 +112,7 @@ def test_each_damaged_file_of_the_services_is_noticed_and_replaced(archive, tmp_
 
     runtime.run(uploaded, False)
     expected = installed()
-    assert len(expected) == 6
+    assert len(expected) == 8
     for path in expected:
         if damage == "missing" and path.name == runtime.CONTENTS:
             continue  # Earlier releases wrote none.
@@ -122,7 +145,7 @@ def test_ctrl_c_leaves_no_half_compiled_archive_in_the_cache(tmp_path, monkeypat
         "open(sys.argv[-1] + '/last.pyc', 'w').close()\n"
     )
     compiler.chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(sys, "executable", str(compiler))
     programs.prebuild_archives(tmp_path, for_workers=False)
     archives = [gzip.decompress(path.read_bytes()) for path in tmp_path.glob("kubeforge/runtime/*.tar.gz")]
     assert [b"last.pyc" in archive for archive in archives] == [True, True]

@@ -4,7 +4,6 @@ import contextlib
 import os
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.archives import pack_archive
@@ -19,7 +18,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from kubeforge.stages.software import installed
 
-PYTHON = Path("/usr/bin/python3").resolve().name.removeprefix("python")
+PYTHON = "3.15"
 
 
 @pytest.fixture
@@ -36,8 +35,10 @@ def install(root, tmp_path):
     pack_archive(tmp_path / "tree", tmp_path / "tree.tar.gz")
 
     def install_release(name):
-        params = {"root": str(root), "python": PYTHON, "packages": name, "services": name}
-        archives = dict.fromkeys(("packages_archive", "services_archive"), str(tmp_path / "tree.tar.gz"))
+        params = {"root": str(root), "python": PYTHON, "interpreter": "i", "packages": name, "services": name}
+        archives = dict.fromkeys(
+            ("interpreter_archive", "packages_archive", "services_archive"), str(tmp_path / "tree.tar.gz")
+        )
         return runtime.run(params | archives, False)["changed"]
 
     return install_release
@@ -60,7 +61,8 @@ def test_services_of_the_running_and_the_saved_release_are_not_pruned(install, r
     releases.save_release("1", str(tmp_path))
     for name in "234":
         install(name)
-    assert sorted(os.listdir(root / "services")) == sorted(os.listdir(root / "packages")) == ["1", "3", "4"]
+    assert sorted(os.listdir(root / "services")) == ["1", "3", "4"]
+    assert sorted(os.listdir(root / "packages")) == ["1", "3", "4", "python-i"]
 
 
 def test_version_of_a_running_program_is_not_pruned(root, monkeypatch):

@@ -50,7 +50,6 @@ class Cluster:
     rendered: tuple[str, ...] = ("cp1",)
     facts: dict[str, Any] = field(default_factory=dict)
     containerd: str = "1.6.20~ds1-1"
-    python: str = "3.11"
     is_fresh: bool = True
     joins_etcd: bool = False
     passphrase: str = ""
@@ -289,7 +288,6 @@ CLUSTERS = {
         ("cp1", "w1"),
         UBUNTU | {"release": "24.04", "memory": 16 * GIB, "network_manager": True},
         containerd="1.7.28-0ubuntu1",
-        python="3.12",
         passphrase="example",
         prepare_state=_revoke_worker,
     ),
@@ -316,7 +314,6 @@ CLUSTERS = {
     "bundled": Cluster(
         _inventory(_BUNDLED, control_plane="cp1 cp2 cp3"),
         facts={"system": "rocky", "release": "9.6"},
-        python="3.13",
         prepare_state=_bundle_packages,
     ),
     "ipv6": Cluster(

@@ -14,7 +14,6 @@ import msgspec
 import yaml
 
 from kubeforge.inventory import load
-from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import backups
 from kubeforge.stages.converge import stage as converge
@@ -112,9 +111,8 @@ def _prepare(cluster, directory):
         if versions
     }
     software.write(state, installed)
-    (directory / "manifest.json").write_text(json.dumps({"target": {"python": cluster.python}}))
     bundle = bundles.Bundle(
-        target=python_dependencies.Target(cluster.python, "x86_64"),
+        architecture="x86_64",
         folder=directory,
         checksum="checksum",
         runtime="runtime",

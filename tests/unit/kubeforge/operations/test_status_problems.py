@@ -18,7 +18,7 @@ from kubeforge.operations.backup import etcd_health
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.converge import programs
 from kubeforge.stages.pki import expiry_report
-from kubeforge.stages.preflight import datastore_state, interpreter
+from kubeforge.stages.preflight import datastore_state
 from kubeforge.stages.verify import last_failure, pod_paths
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
@@ -169,25 +169,6 @@ def test_error_for_an_unready_api_server_names_only_the_failed_checks() -> None:
 def test_pending_verify_pod_hint_names_responsible_service(node: str, unit: str) -> None:
     pod = {"spec": {"nodeName": node}, "status": {"phase": "Pending"}}
     assert verify.stuck_pod_hint([pod], "w1") == f"see: kubeforge logs -u {unit}"
-
-
-@pytest.mark.parametrize(
-    ("line", "problem"),
-    [
-        ("/usr/bin/python3.11 present debian 12", ""),
-        ("/usr/bin/python3.11 present ubuntu 22.04", ""),
-        (
-            "/usr/bin/python3.11 present debian 13",
-            "cp1: its services use Python 3.11, but debian 13 has 3.13",
-        ),
-        ("/usr/bin/python3.11 missing debian ", "cp1: Python 3.11 was removed"),
-    ],
-)
-def test_status_reports_a_missing_or_outdated_python(cluster: Cluster, line: str, problem: str) -> None:
-    description = interpreter.describe_problem([f"interpreter={line}"])
-    cluster.machines["cp1"] = msgspec.structs.replace(cluster.machines["cp1"], python_problem=description)
-    healthy, text = cluster.status()
-    assert healthy == (not problem) and problem in text
 
 
 def test_a_damaged_etcd_member_is_rejoined_or_restored_but_never_recovered_from(cluster: Cluster) -> None:

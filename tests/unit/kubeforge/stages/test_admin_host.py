@@ -61,10 +61,10 @@ def test_all_architecture_bundles_are_built_before_provisioning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(targets: list, *arguments: object, **options: object) -> None:
-        raise errors.BundleError(" ".join(target.name for target in targets))
+        raise errors.BundleError(" ".join(target.architecture for target in targets))
 
     monkeypatch.setattr(bundle, "run", fail)
-    with pytest.raises(errors.BundleError, match="py313-aarch64 py313-x86_64"):
+    with pytest.raises(errors.BundleError, match="aarch64 x86_64"):
         _run_up(tmp_path, monkeypatch)
 
 

@@ -13,7 +13,7 @@ from kubeforge.stages.base_tree import stage as base_trees
 from kubeforge.stages.converge import selection
 from kubeforge.stages.preflight import checks, facts, ownership
 from kubeforge.state import local as states
-from kubeforge.workflows import address_changes, installation, preparation, system_packages
+from kubeforge.workflows import address_changes, installation, system_packages
 from kubeforge.workflows.context import Context, Outcome
 
 INVENTORY = """
@@ -69,7 +69,6 @@ def test_machine_that_is_reset_to_change_its_role_gets_its_tree_again(context, o
     outcome = installation.remove_members(context, outcome)
     system_packages.install(context, outcome)
     assert sent == {"cp", "w"}
-    assert len(set(preparation.node_targets(outcome).values())) == 1
 
 
 def test_machines_outside_the_limit_get_the_tree_only_if_their_firewalls_open(context, outcome, sent):

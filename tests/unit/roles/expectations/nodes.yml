@@ -23,7 +23,6 @@ kernel forwards and filters pod traffic, also after a reboot:
     minimums.fs.inotify.max_user_watches=262144
 the distribution leaves services, routes and interfaces alone:
   default/w1 /etc/apt/apt.conf.d/52kubeforge: Unattended-Upgrade::Package-Blacklist { "etcd"; "containerd"; ..."runc$"; "haproxy"; "keepalived"; };
-  default/w1 /etc/apt/apt.conf.d/52kubeforge-python: APT::NeverAutoRemove { "^python3[.]11$"; };
   default/w1 /etc/needrestart/conf.d/kubeforge.conf: |
     $nrconf{override_rc}{qr(^kubelet\.service$)} = 0;
     $nrconf{override_rc}{qr(^kubeforge-firewall\.service$)} = 0;
@@ -34,7 +33,6 @@ the distribution leaves services, routes and interfaces alone:
 packages and services are installed:
   default/w1 packages(): |
     names=[ca-certificates iproute2 kmod procps nftables]
-    names=[python3.11]
     names=[containernetworking-plugins iptables]
     names=[containerd|... runc|...]
     service=containerd

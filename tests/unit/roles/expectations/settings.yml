@@ -82,7 +82,6 @@ software.versions.containerd software.versions.runc:
   upstream/w1 /usr/local/bin/ctr: file 0755 root
   upstream/w1 /etc/containerd/config.toml: plugins.io.containerd.cri.v1.runtime.cni.bin_dirs=[/opt/cni/bin]
 software.system_packages:
-  bundled/cp1 runtime(): base_tree=/opt/kubeforge/base/tree
   bundled/cp1 haproxy gateway-haproxy: program=/opt/kubeforge/base/tree/bin/haproxy
   bundled/cp1 keepalived kube-network-keepalived: program=/opt/kubeforge/base/tree/bin/keepalived
   bundled/cp1 kubeforge-firewall: program=/opt/kubeforge/base/tree/bin/python3
@@ -90,7 +89,7 @@ software.system_packages:
   bundled/cp1 containerd: Environment=PATH=...:/opt/kubeforge/bin:...
   bundled/cp1 /etc/keepalived/keepalived.conf: script "/usr/bin/env /opt/kubeforge/base/tree/bin/pgrep --exact haproxy"
   bundled/cp1 /opt/bin/etcdctl /opt/bin/ctr: file 0755 root
-  bundled/cp1 /etc/apt/apt.conf.d/52kubeforge /etc/apt/apt.conf.d/52kubeforge-python: no file ...
+  bundled/cp1 /etc/apt/apt.conf.d/52kubeforge: no file ...
   bundled/cp1 users(): names=[haproxy]
 software.versions.cni_plugins:
   upstream/w1 software(): packages.directory=/opt/kubeforge/software/cni_plugins-1.8.0

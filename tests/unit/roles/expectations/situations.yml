@@ -36,7 +36,6 @@ every supported system is accepted:
   default/cp1 ha/cp2 conflicting/cp1 examples/cp1 upstream/cp1 assert(): passed=true
 Ubuntu:
   conflicting/w1 /var/lib/kubelet/config.yaml: resolvConf=/run/systemd/resolve/resolv.conf
-  examples/w1 packages(): names=[python3.12]
   examples/w1 shell(): script=...systemctl reload NetworkManager...
 containerd 2 has a different configuration:
   ha/cp2 upstream/w1 /etc/containerd/config.toml: |

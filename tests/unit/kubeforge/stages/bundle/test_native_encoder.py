@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.api import protobuf_native
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, native_encoder, python_dependencies, stage
+from kubeforge.stages.bundle import cache, cpython, native_encoder, python_dependencies, stage
 from kubeforge.state import local as states
 
 ELF_MACHINES = {"x86_64": 62, "aarch64": 183}
@@ -26,15 +26,13 @@ def build_wheels(tmp_path, monkeypatch):
 
     def build(architectures, progress=lambda _: None):
         bundles = stage.run(
-            [python_dependencies.Target("3.11", arch) for arch in architectures],
+            [cpython.Lock(arch, ()) for arch in architectures],
             ImageSettings(pause="example.com/pause:1", test="example.com/test:1"),
             states.ClusterState(tmp_path / "state"),
             progress,
             store=cache.Cache(tmp_path / "cache"),
         )
-        return {
-            target.arch: next(bundle.folder.glob("wheels/kubeforge-*")) for target, bundle in bundles.items()
-        }
+        return {arch: next(bundle.folder.glob("wheels/kubeforge-*")) for arch, bundle in bundles.items()}
 
     return build
 

@@ -33,8 +33,7 @@ def test_packages_are_resolved_with_pips_settings(tmp_path, monkeypatch, configu
     environment = {"HOME": str(tmp_path), "PIP_CONFIG_FILE": f"{tmp_path}/pip.conf", "UV_OFFLINE": "1"}
     environment |= {name: value.format(root=tmp_path) for name, value in variables.items()}
     monkeypatch.setattr(os, "environ", environment)
-    target = python_dependencies.Target("3.12", "x86_64")
-    assert python_dependencies.resolve_requirements(["sample"], target, tmp_path / "lock.txt") == lock
+    assert python_dependencies.resolve_requirements(["sample"], "x86_64", tmp_path / "lock.txt") == lock
 
 
 def test_users_pip_conf_is_read_and_uvs_own_index_takes_precedence(tmp_path):

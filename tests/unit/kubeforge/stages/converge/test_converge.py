@@ -13,7 +13,6 @@ from typing import Any
 import yaml
 
 from kubeforge.inventory import load
-from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import ansible, events, variables
 from kubeforge.state import local as states
@@ -31,7 +30,7 @@ def result_event(status: str, task: str = "etcd : Run etcd", **fields: Any) -> e
 def test_ansible_gets_groups_addresses_and_each_nodes_bundle(tmp_path: Path) -> None:
     inventory = load.load(SHIPPED / "local.yml")
     bundle = bundles.Bundle(
-        target=python_dependencies.Target("3.11", "x86_64"),
+        architecture="x86_64",
         folder=tmp_path / "bundle",
         checksum="c",
         runtime="r",

@@ -22,10 +22,10 @@ SHIPPED = Path(__file__).parents[5] / "inventories"
 
 def test_facts_are_read_from_the_scripts_output() -> None:
     parsed = facts.parse("Welcome!\n" + OUTPUT)
-    assert (parsed.uid, parsed.os, parsed.python_version, parsed.disk, parsed.systemd) == (
+    assert (parsed.uid, parsed.os, parsed.lacks_x86_64_v2, parsed.disk, parsed.systemd) == (
         0,
         "debian",
-        "3.11",
+        False,
         53000000000,
         True,
     )

@@ -277,20 +277,24 @@ def test_secrets_and_client_addresses_are_not_compared_with_the_cidrs(check):
     assert check(http_proxy=proxy, gateway=gateway, api={"extra_sans": ["10.96.0.1"]}) == ([], [])
 
 
+def test_control_plane_machine_needs_x86_64_v2(check):
+    [error], _ = check("lacks_x86_64_v2=yes")
+    assert "x86-64-v2-AES instead of kvm64" in error
+
+
 @pytest.mark.parametrize(
-    ("lines", "python"),
+    "lines",
     [
-        ("os=linuxmint\nos_version=22.1\nos_like=ubuntu debian\npython=3.12", "3.12"),
-        ("os=linuxmint\nos_version=21.3\nos_like=ubuntu debian\npython=3.10", "3.11"),
-        ("os=ubuntu\nos_version=25.10\npython=3.13", "3.13"),
+        "os=linuxmint\nos_version=22.1\nos_like=ubuntu debian\npython=3.12",
+        "os=linuxmint\nos_version=21.3\nos_like=ubuntu debian\npython=3.10",
+        "os=ubuntu\nos_version=25.10\npython=3.13",
     ],
 )
-def test_derivative_is_rejected_until_it_is_allowed(check, lines, python):
+def test_derivative_is_rejected_until_it_is_allowed(check, lines):
     [error], _ = check(lines)
     assert "is not supported" in error and "allow_untested_os: true" in error
     errors, [warning] = check(lines, allow_untested_os=True)
     assert not errors and "has not been tested" in warning
-    assert facts.parse(lines).python_version == python
 
 
 @pytest.mark.parametrize(
@@ -301,7 +305,7 @@ def test_derivative_is_rejected_until_it_is_allowed(check, lines, python):
             "lacks_programs=apt-get\nca_bundle=yes",
             "debian 12 without apt is not supported as a source of etcd",
         ),
-        ("os=debian\nos_version=11\npython=3.9", "it has Python 3.9"),
+        ("os=debian\nos_version=11\npython=3.9", "its Python 3.9 is too old"),
         ("python=none", "apt-get install python3"),
     ],
 )

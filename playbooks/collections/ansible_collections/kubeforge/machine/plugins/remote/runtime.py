@@ -106,17 +106,29 @@ def activate_virtualenv(root: str, services: str, packages: str, python: str, ho
         os.symlink(f"{home}/python{python}", interpreter)
     atomic_write.sync(f"{services}/bin")
     os.makedirs(f"{services}/ssl", exist_ok=True)
-    for link, target in _ca_links(services).items():
+    for link, target in _system_links(services).items():
         atomic_write.symlink(target, link)
     atomic_write.write(_packages_pth_path(services, python), f"{packages}\n".encode(), mode=0o644)
     atomic_write.write(f"{services}/pyvenv.cfg", _virtualenv_settings(python, home).encode(), mode=0o644)
     activate_services_tree(root, services)
 
 
-def _ca_links(services: str) -> dict[str, str]:
-    """Our OpenSSL has no CAs. It looks in the virtual environment, where these lead to the machine's."""
+def _system_links(services: str) -> dict[str, str]:
+    """Our Python looks for CAs and time zones in the virtual environment. These lead to the machine's."""
     bundle = next(filter(os.path.isfile, CA_BUNDLES), CA_BUNDLES[0])
-    return {f"{services}/ssl/cert.pem": bundle, f"{services}/ssl/certs": "/etc/ssl/certs"}
+    return {
+        f"{services}/ssl/cert.pem": bundle,
+        f"{services}/ssl/certs": "/etc/ssl/certs",
+        f"{services}/share": "/usr/share",
+    }
+
+
+def _keep_modules_reachable(previous: str, services: str) -> None:
+    """Until they restart, services on another Python version still import through the `venv` link."""
+    for directory in glob.glob(f"{glob.escape(previous)}/lib/python3.*"):
+        link = f"{services}/lib/{os.path.basename(directory)}"
+        if not os.path.islink(directory) and (os.path.islink(link) or not os.path.exists(link)):
+            atomic_write.symlink(directory, link)
 
 
 def _virtualenv_settings(python: str, home: str) -> str:
@@ -193,11 +205,14 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         or packages_path != desired_paths["packages"]
         or _read_text(f"{current_venv}/pyvenv.cfg") != _virtualenv_settings(python, home)
         or not os.path.lexists(f"{current_venv}/bin/python3")
-        or any(os.path.realpath(link) != os.path.realpath(to) for link, to in _ca_links(current_venv).items())
+        or any(
+            os.path.realpath(link) != os.path.realpath(to) for link, to in _system_links(current_venv).items()
+        )
     )
     if has_changed and not check and all(params.get(f"{layer}_archive") for layer in missing_layers):
         for layer in missing_layers:
             unpack(params[f"{layer}_archive"], desired_paths[layer])
+        _keep_modules_reachable(current_venv, desired_paths["services"])
         activate_virtualenv(root, desired_paths["services"], desired_paths["packages"], python, home)
         venv_dirs = {desired_paths["services"], current_venv} | releases.referenced_service_directories(root)
         prune_unused_trees(f"{root}/services", venv_dirs)

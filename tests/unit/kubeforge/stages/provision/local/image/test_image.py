@@ -57,4 +57,4 @@ def test_every_selectable_release_is_known_and_supported() -> None:
     selectable = typing.get_args(typing.get_type_hints(local_machines.LocalSettings)["release"])
     assert set(selectable) == set(apt_sources.RELEASES)
     for release in apt_sources.RELEASES.values():
-        assert (release.distribution.id, release.version) in supported_systems.PYTHON_VERSIONS
+        assert (release.distribution.id, release.version) in supported_systems.RELEASES
