@@ -348,7 +348,7 @@ def unsafe_inventory_differences(
 ) -> Iterator[str]:
     """Yield where the user's inventory departs from the running cluster in a way that is unsafe."""
     for setting in _IMMUTABLE_SETTINGS:
-        values = [
+        values: list[object] = [
             functools.reduce(getattr, setting.split("."), candidate.settings)
             for candidate in (user_inventory, derived)
         ]

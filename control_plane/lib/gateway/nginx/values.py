@@ -143,7 +143,11 @@ def parse_networks(value: str) -> tuple[str, ...]:
         except ValueError:
             raise ValueError(f"{item[:50]!r} is not an IP address or CIDR") from None
         # HAProxy would let IPv4 clients match a range such as ::/0.
-        if network.version == 6 and network.prefixlen < 96 and _IPV4_MAPPED.subnet_of(network):
+        if (
+            isinstance(network, ipaddress.IPv6Network)
+            and network.prefixlen < 96
+            and _IPV4_MAPPED.subnet_of(network)
+        ):
             cidrs += _exclude_ipv4_mapped(network)
         else:
             cidrs.append(str(network))
