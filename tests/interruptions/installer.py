@@ -92,7 +92,9 @@ def _replace_bundles(patch: pytest.MonkeyPatch, release_name: str) -> None:
         targets: Sequence[Any], images: object, state: states.ClusterState, *_: object, **__: object
     ) -> Any:
         folder = states.make_dir(state.bundle_dir / release_name)
-        (folder / "manifest.json").write_text(json.dumps({"target": {"python": "3.15"}, "files": {}}))
+        (folder / "manifest.json").write_text(
+            json.dumps({"target": {"python": "3.15", "interpreter": "i"}, "files": {}})
+        )
         fields = {"folder": folder, "checksum": release_name, "runtime": release_name, "images": ()}
         return {
             item.architecture: bundles.Bundle(architecture=item.architecture, **fields) for item in targets

@@ -181,7 +181,10 @@ class Cluster:
         monkeypatch.setattr(common, "working", lambda *arguments, **options: contextlib.nullcontext(session))
         monkeypatch.setattr(common, "refresh_state", lambda *arguments: ())
         folder = self.directory / "bundle"
-        states.write_atomic(folder / "manifest.json", json.dumps({"target": {"python": "3.15"}, "files": {}}))
+        states.write_atomic(
+            folder / "manifest.json",
+            json.dumps({"target": {"python": "3.15", "interpreter": "i"}, "files": {}}),
+        )
         fields = {"folder": folder, "checksum": "0", "runtime": "0", "images": ()}
         built = {name: bundles.Bundle(architecture=name, **fields) for name in ("x86_64", "aarch64")}
         monkeypatch.setattr(bundles, "run", lambda *_, **__: built)
