@@ -183,7 +183,6 @@ UPSTREAM_OLDER_BIN ?= .cache/upstream-older/bin
 OPENSEARCH ?= .cache/opensearch/bin/opensearch
 
 need-packages: $(APT_STAMP) .cache/bin/restic
-need-protoc: .cache/protoc/bin/protoc
 need-kubectl: .cache/bin/kubectl
 need-clients: $(CLIENTS)
 need-program-versions: $(APT_STAMP) $(addprefix .cache/bin/kubectl-1.,28 29 33 36)

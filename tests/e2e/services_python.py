@@ -100,7 +100,7 @@ def check_client_certificate_of_another_ca_gets_401(cluster: Cluster, tmp_path: 
     """Without access to OpenSSL's symbols, the handshake would fail instead."""
     key = certs.new_key()
     (tmp_path / "pair.pem").write_bytes(certs.pem(certs.certificate("stranger", key), key))
-    settings = cluster.client_settings()
+    settings = cluster.client_settings
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=base64.b64decode(settings["certificate-authority-data"]).decode())
     context.load_cert_chain(tmp_path / "pair.pem")

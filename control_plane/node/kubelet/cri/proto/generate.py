@@ -1,6 +1,6 @@
 """Regenerates the messages from the proto files: ``python -m control_plane.node.kubelet.cri.proto.generate``.
 
-Needs protoc, which ``make need-protoc`` installs; the result is committed.
+Needs protoc, which ``make .cache/protoc/bin/protoc`` installs; the result is committed.
 """
 
 from __future__ import annotations
