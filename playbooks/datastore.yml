@@ -20,12 +20,13 @@
 
     # A client that resumed a watch at one of SQLite's revisions would silently miss changes.
     - name: Make etcd continue above SQLite's revisions
-      module_defaults:
-        kubeforge.machine.datastore: {store: etcd, data: /var/lib/etcd, owner: etcd}
       block:
         - name: Raise the revision in a copy of the unused etcd
           kubeforge.machine.datastore:
             operation: renumber
+            store: etcd
+            data: /var/lib/etcd
+            owner: etcd
             revision: "{{ kubeforge_data_revision }}"
             member: "{{ kubeforge_etcd_restore_flags }}"
 
@@ -33,7 +34,7 @@
           kubeforge.machine.unit: {name: etcd, state: stopped}
 
         - name: Switch to the copy
-          kubeforge.machine.datastore: {operation: switch}
+          kubeforge.machine.datastore: {operation: switch, store: etcd, data: /var/lib/etcd, owner: etcd}
           register: kubeforge_switch
 
         - name: Remove the unused original

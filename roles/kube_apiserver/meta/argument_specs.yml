@@ -84,7 +84,7 @@ argument_specs:
       kube_apiserver_deny_external_ips:
         description: Whether to add DenyServiceExternalIPs to the admission plugins, also to those of the extra flags.
         type: bool
-        default: false
+        default: true
       kube_apiserver_tracing:
         description: The fields of a TracingConfiguration, endpoint and samplingRatePerMillion. Tracing is off without them.
         type: dict

@@ -42,7 +42,7 @@ argument_specs:
       kube_controller_manager_clean_up_legacy_tokens:
         description: Whether our controller manager cleans up unused legacy service account tokens. Upstream's always does.
         type: bool
-        default: false
+        default: true
       kube_controller_manager_gateway:
         description: The gateway mode, either nodes or load-balancer. Empty if the cluster has no gateway.
         type: str
