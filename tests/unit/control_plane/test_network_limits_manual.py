@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.parametrize("package", ["lib.gateway", "cluster_dns", "network.policy", "kube_proxy"])
+@pytest.mark.parametrize(
+    "package", ["lib.gateway", "services.cluster_dns", "node.network.policy", "node.kube_proxy"]
+)
 def test_limits_doc_lists_every_network_limit_with_its_value(package: str) -> None:
     manual = (Path(__file__).parents[3] / "docs/limits.md").read_text()
     units = {"": 1, " s": 1, " KiB": 1 << 10, " MiB": 1 << 20}

@@ -31,8 +31,8 @@ def test_process_title_omits_interpreter(words: list[bytes], shown: list[bytes])
 def test_process_title_of_an_installed_program_starts_with_its_name(tmp_path: Path) -> None:
     program = tmp_path / "kubelet"
     program.write_text(
-        "from control_plane.component_base import command_line\n"
-        "command_line.hide_interpreter()\n"
+        "from control_plane.component_base import process_title\n"
+        "process_title.hide_interpreter()\n"
         "print(open('/proc/self/cmdline').read())\n"
     )
     result = subprocess.run(

@@ -72,6 +72,7 @@ assert b"of_a_plugin_total 1.0" in generate_latest(REGISTRY)
 
 
 def test_services_export_process_and_plugin_metrics_and_skip_unused_imports() -> None:
-    packages = ("kubelet", "kube_proxy", "network", "node_storage", "gateway", "log_shipper", "scheduler")
+    nodes = ("kubelet", "kube_proxy", "network", "storage", "gateway", "log_shipper")
+    packages = (*(f"node.{name}" for name in nodes), "scheduler")
     result = subprocess.run([sys.executable, "-c", _SERVICE, *packages], capture_output=True, text=True)
     assert (result.returncode, result.stderr, result.stdout) == (0, "", "\n")

@@ -36,7 +36,7 @@ def test_run_cleans_up_when_terminal_is_closed() -> None:
 import sys, time
 from kubeforge.cli import signals
 try:
-    with signals.stoppable():
+    with signals.interrupt_on_signals():
         print("ready", flush=True)
         # Not signal.pause(), which misses a signal that arrives just before it.
         for _ in range(1000):

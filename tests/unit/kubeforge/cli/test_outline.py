@@ -20,7 +20,7 @@ try:
 finally:
     print(*sys.modules, file=sys.stderr)
 """
-_ALLOWED = {"cli", "errors", "paths", "terminal"} | {
+_ALLOWED = {"cli", "errors", "paths", "terminal", "vault_values"} | {
     f"cli.{name}" for name in ("entry", "equivalents", "help", "main", "outline", "version")
 }
 _SLOW_LIBRARIES = {

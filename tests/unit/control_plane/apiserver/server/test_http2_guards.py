@@ -283,7 +283,7 @@ async def test_memory_for_unread_responses_is_bounded(peer: Peer, size: str) -> 
         await peer.send(
             request(number, "/?200000") if size == "body" else request(number, "/", ("a", "x" * 200_000))
         )
-    assert peer.connection.unsent + len(peer.transport.written) < 5 * limits.MIB
+    assert peer.connection.unsent_bytes + len(peer.transport.written) < 5 * limits.MIB
     assert peer.transport.closed == (size == "headers")
     if size == "body":
         peer.connection.resume_writing()

@@ -28,7 +28,7 @@ def test_exactly_one_datastore_must_be_configured(
 def test_sqlite_datastore_does_not_import_grpc(tmp_path: Path) -> None:
     program = (
         "import sys; from control_plane.apiserver import app; "
-        f"app.storage.make_backend(datastore_url='sqlite:///{tmp_path}/x.db'); print('grpc' in sys.modules)"
+        f"app.storage.create_backend(datastore_url='sqlite:///{tmp_path}/x.db'); print('grpc' in sys.modules)"
     )
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
     assert result.stdout == "False\n", result.stderr

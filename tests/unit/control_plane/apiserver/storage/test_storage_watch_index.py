@@ -25,7 +25,7 @@ def pod(name, node="", revision=1, namespace="n", **labels):
 
 def open_watch(fanout, *, labels="", fields="", namespace="", backlog=()):
     selected = selection.parse_selectors(labels, fields, PODS)
-    return fanout.open(namespace, list(backlog), 0, lambda: 9, selected.interest)
+    return fanout.open_watch(namespace, list(backlog), 0, lambda: 9, selected.interest)
 
 
 @pytest.mark.parametrize(

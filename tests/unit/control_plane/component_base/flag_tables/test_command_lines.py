@@ -56,7 +56,7 @@ def test_no_op_flags_are_noted_and_misleading_flags_are_rejected(component: str)
             with pytest.raises(UsageError, match=r"is not supported by KubeForge: \S"):
                 table.parse([argument])
         elif flag.why:
-            assert table.parse([argument]).notes == (f"--{name} has no effect: {flag.why}",)
+            assert table.parse([argument]).warnings == (f"--{name} has no effect: {flag.why}",)
 
 
 def test_unimplemented_feature_gates_are_reported_as_off_and_documented() -> None:

@@ -84,7 +84,9 @@ EMPTY = PodRuntimeStatus(uid="u")
             {"create_sandbox": False, "kill_pod": True},
             id="a-pod-that-never-restarts-gets-no-second-sandbox",
         ),
-        pytest.param(pod(), runtime_status(container("a")), {"idle": True}, id="a-running-pod-needs-nothing"),
+        pytest.param(
+            pod(), runtime_status(container("a")), {"is_empty": True}, id="a-running-pod-needs-nothing"
+        ),
         pytest.param(
             pod(),
             runtime_status(container("a", State.EXITED, 0)),
@@ -124,7 +126,7 @@ EMPTY = PodRuntimeStatus(uid="u")
         pytest.param(
             pod(init=({"name": "i"},)),
             runtime_status(container("i", State.RUNNING)),
-            {"idle": True},
+            {"is_empty": True},
             id="a-running-init-container-is-waited-for",
         ),
         pytest.param(

@@ -45,7 +45,11 @@ async def test_fast_path_dns_responses_match_dnspython_encoding(monkeypatch, tcp
     monkeypatch.setattr(packets, "parse", lambda wire: None)
     for query, response in direct.items():
         expected = normalized_message(await responder().respond(query, tcp=tcp))
-        assert normalized_message(response) == normalized_message(server.known(query, tcp=tcp)) == expected
+        assert (
+            normalized_message(response)
+            == normalized_message(server.cached_response(query, tcp=tcp))
+            == expected
+        )
 
 
 def test_damaged_queries_parse_like_dnspython_or_fall_back_to_it():
@@ -79,12 +83,12 @@ async def test_cached_upstream_response_rotates_survives_service_changes_and_exp
     await server.respond(dns.message.make_query("www.example.com.", "A").to_wire(), tcp=False)
     await clock.advance(6)
     expected = normalized_message(await server.respond(query, tcp=False))
-    server.invalidate()
-    cached = [server.known(query, tcp=False) for _ in range(200)]
+    server.invalidate_cluster_cache()
+    cached = [server.cached_response(query, tcp=False) for _ in range(200)]
     assert all(normalized_message(response) == expected for response in cached)
     assert len({dns.message.from_wire(response).answer[1][0] for response in cached}) == 3
     await clock.advance(4)
-    assert server.known(query, tcp=False) is None
+    assert server.cached_response(query, tcp=False) is None
     await server.respond(query, tcp=False)
     assert upstream.query_count == 2
 
@@ -114,8 +118,8 @@ async def test_service_change_invalidates_only_dependent_cached_responses():
         queries = [dns.message.make_query(f"{name}.cluster.local.", kind).to_wire() for name in names]
         for query in queries:
             await server.respond(query, tcp=False)
-        server.changed("default/web")
-        assert [server.known(query, tcp=False) is not None for query in queries] == [
+        server.invalidate_services("default/web")
+        assert [server.cached_response(query, tcp=False) is not None for query in queries] == [
             False,
             False,
             False,

@@ -23,7 +23,7 @@ INVENTORY = load.load(Path(__file__).parents[5] / "inventories/local.yml")
     ],
 )
 def test_upgrade_retry_keeps_backup_from_before_first_attempt(tmp_path, monkeypatch, attempts, kept):
-    monkeypatch.setattr(upgrade.converge, "prepare", lambda *_: None)
+    monkeypatch.setattr(upgrade.converge, "write_ansible_inventory", lambda *_: None)
     monkeypatch.setattr(upgrade.builtin_objects, "apply", lambda *_, **options: None)
     monkeypatch.setattr(upgrade.gateway_ports, "save_for_rollback", lambda _: None)
     monkeypatch.setattr(upgrade.rollout, "run", lambda *_, **__: None)
@@ -39,7 +39,7 @@ def test_upgrade_retry_keeps_backup_from_before_first_attempt(tmp_path, monkeypa
 
 
 def test_worker_with_an_older_release_does_not_replace_the_backups(tmp_path, monkeypatch):
-    monkeypatch.setattr(upgrade.converge, "prepare", lambda *_: None)
+    monkeypatch.setattr(upgrade.converge, "write_ansible_inventory", lambda *_: None)
     monkeypatch.setattr(upgrade.builtin_objects, "apply", lambda *_, **options: None)
     monkeypatch.setattr(upgrade.rollout, "run", lambda *_, **__: None)
     state = ClusterState(tmp_path)

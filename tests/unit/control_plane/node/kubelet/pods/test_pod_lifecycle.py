@@ -79,7 +79,7 @@ async def test_termination_message_survives_a_kubelet_restart(node, was_reported
         pods.add_api_pod(pod)
         status = await node.wait_for_status(pod, "Succeeded")
         await wait_until(lambda: node.parts.base.workers.are_pods_released(["uid-p"]))
-        pods.deleted(pod)
+        pods.on_delete(pod)
         await wait_until(lambda: "uid-p" not in node.parts.base.workers)
     assert status["containerStatuses"][0]["state"]["terminated"]["message"] == "last words"
     assert not list(node.directory.glob("pods/*"))
@@ -99,7 +99,7 @@ async def test_probes_and_hooks_of_a_host_network_pod_go_to_the_node_ip(node, mo
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
         await wait_until(lambda: len(urls) == 2)
-        pods.deleted(pod)
+        pods.on_delete(pod)
         await wait_until(lambda: "StopPodSandbox" in node.calls)
     assert urls == {f"http://192.0.2.1:80/{path}" for path in ("probe", "start", "stop")}
 
@@ -212,9 +212,9 @@ async def test_sandbox_is_stopped_even_if_stop_container_fails(node):
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
         await node.wait_for_status(pod, "Running")
-        pods.deleted(pod)
+        pods.on_delete(pod)
         await node.wait_for_event("FailedKillPod")
-        assert not node.parts.base.cache.get("uid-p").running
+        assert not node.parts.base.cache.get("uid-p").running_containers
     assert node.calls == [*START, "StopPodSandbox"]
 
 
@@ -298,10 +298,10 @@ def static_pod(node: Node, **spec: Any) -> dict[str, Any]:
 async def test_static_pod_restarts_if_manifest_returns_during_termination(node):
     pod = static_pod(node)
     async with node.kubelet() as pods:
-        pods.static_pods({"uid-p": pod})
+        pods.sync_static_pods({"uid-p": pod})
         await node.wait_for_status(pod, "Running")
-        pods.static_pods({})
-        pods.static_pods({"uid-p": pod})
+        pods.sync_static_pods({})
+        pods.sync_static_pods({"uid-p": pod})
         await wait_until(lambda: node.calls.count(START[2]) == 2)
     assert node.calls == [*START, "StopContainer target", "StopPodSandbox", *START]
 
@@ -310,9 +310,9 @@ async def test_static_pod_with_explicit_uid_follows_manifest_changes(node):
     first = static_pod(node)
     second = {**first, "spec": {**first["spec"], "containers": [container(image="registry.test/app:2")]}}
     async with node.kubelet() as pods:
-        pods.static_pods({"uid-p": first})
+        pods.sync_static_pods({"uid-p": first})
         await node.wait_for_status(first, "Running")
-        pods.static_pods({"uid-p": second})
+        pods.sync_static_pods({"uid-p": second})
         assert (
             await node.wait_for_event("Killing") == "Container target definition changed, will be restarted"
         )
@@ -351,11 +351,11 @@ async def test_housekeeping_keeps_a_stopping_pods_mirror_and_removes_orphaned_lo
         deleted.append(mirror)
 
     async with node.kubelet() as pods:
-        pods.static_pods({"uid-p": pod})
+        pods.sync_static_pods({"uid-p": pod})
         await node.wait_for_status(pod, "Running")
         monkeypatch.setattr(node.parts.base.mirrors, "delete", delete)
-        node.parts.base.mirrors.observed(pod)
-        pods.static_pods({})
+        node.parts.base.mirrors.record_mirror(pod)
+        pods.sync_static_pods({})
         orphaned.mkdir()
         node.parts.base.group.create_task(pods.run())
         await wait_until(lambda: not orphaned.exists())
@@ -368,7 +368,7 @@ async def test_ephemeral_container_status_keeps_start_error(node):
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
         await wait_until(lambda: "RunContainerError" in str(node.status(pod)))
-        await node.parts.base.workers.get("uid-p")._sync()
+        await node.parts.base.workers.get("uid-p")._sync_pod()
         assert "RunContainerError" in str(node.status(pod))
 
 

@@ -229,7 +229,7 @@ async def test_first_probe_is_not_run_at_container_start(kind: str, seconds: int
         await clock.advance(0.5)
         actions.results[kind] = True
         await clock.advance(seconds - 0.5)
-        results = dict(getattr(probes, kind))
+        results = dict(getattr(probes, f"{kind}_results"))
         probes.forget("u")
     assert results == {"id-a": True}
 
