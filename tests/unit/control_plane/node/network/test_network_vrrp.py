@@ -268,9 +268,7 @@ def test_vrrp_interface_is_node_ip_interface_or_configured_one() -> None:
         keepalived.select_vrrp_link(LINKS, "192.0.2.1", "eth2")
 
 
-@pytest.mark.parametrize(
-    ("prefix", "command"), [("/usr", "/usr/bin/python3"), ("/opt/a", "/usr/bin/env /opt/a/bin/python3")]
-)
-def test_keepalived_starts_the_guard_with_a_program_in_usr_bin(monkeypatch, prefix, command) -> None:
-    monkeypatch.setattr("sys.base_prefix", prefix)
+def test_keepalived_starts_the_guard_with_a_program_in_usr_bin(monkeypatch) -> None:
+    monkeypatch.setattr("sys.executable", "/opt/a/bin/python3")
+    command = "/usr/bin/env /opt/a/bin/python3"
     assert f'"{command} -IS' in vrrp.render_config([], own_name="a", links=[], folder="/run/a")
