@@ -53,8 +53,8 @@ def test_validate_only_checks_controllers_that_only_leader_starts(
     [
         ("controller_manager", "--cluster-signing-key-file=/nope.key", "cannot read /nope.key"),
         ("scheduler", "--config=/nope.yaml", "/nope.yaml"),
-        ("kubelet", "--config=/nope.yaml", "/nope.yaml"),
-        ("cluster_dns", "--allow-cidrs=everybody", "--allow-cidrs"),
+        ("node.kubelet", "--config=/nope.yaml", "/nope.yaml"),
+        ("services.cluster_dns", "--allow-cidrs=everybody", "--allow-cidrs"),
     ],
 )
 def test_validate_only_reports_error_in_one_line(package: str, flag: str, message: str) -> None:

@@ -23,8 +23,7 @@ cut -d: -f1 /etc/passwd /etc/group
 cat /proc/[0-9]*/comm 2>/dev/null | grep -E 'kube|containerd|keepalived|haproxy|etcd|pause' || true
 """
 _PROGRAMS = """
-for unit in kubelet kube-apiserver haproxy keepalived gateway-haproxy kube-network-keepalived \\
-  kubeforge-firewall; do
+for unit in haproxy keepalived gateway-haproxy kube-network-keepalived kubeforge-firewall; do
   echo $unit $(readlink /proc/$(systemctl show --value -p MainPID $unit)/exe)
 done
 """
@@ -119,6 +118,8 @@ def test_services_load_only_the_bundled_libraries(cluster, servers):
     assert not trees_on(servers, "debian")
     for name in _SYSTEMS:
         assert trees_in_use(servers, name) == trees_on(servers, name)
+        kubelet = servers.shell(name, "readlink /proc/$(systemctl show --value -p MainPID kubelet)/exe")
+        assert "/opt/kubeforge/packages/python-" in kubelet
         script = "grep -l /opt/kubeforge/base/ /proc/[0-9]*/maps | xargs grep -hoE ' /(usr|lib)[^ ]*[.]so.*'"
         assert all("libnss_" in path for path in servers.shell(name, script, expect=None).split())
     assert {"haproxy", "keepalived", "gateway-haproxy"} <= running_programs(servers, "flatcar").keys()

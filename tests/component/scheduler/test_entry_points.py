@@ -17,8 +17,8 @@ from tests.support.service_logs import only_line
 pytestmark = pytest.mark.real_start
 
 _ROOT = Path(__file__).parents[3]
-MODULES = ("scheduler", "kube_proxy", "network", "cluster_dns")
-NEEDED = {"network": ["--cluster-cidr=10.0.0.0/8"], "cluster_dns": ["--bind-address=127.0.0.1"]}
+MODULES = ("scheduler", "node.kube_proxy", "node.network", "services.cluster_dns")
+NEEDED = {"node.network": ["--cluster-cidr=10.0.0.0/8"], "services.cluster_dns": ["--bind-address=127.0.0.1"]}
 
 
 def run(module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -47,7 +47,7 @@ def test_bad_flag_or_file_gives_one_line_error_and_exit_code_1(module: str, tmp_
         assert line.startswith("Error: ") and expected in line
 
 
-@pytest.mark.parametrize("module", ["scheduler", "kube_proxy"])
+@pytest.mark.parametrize("module", ["scheduler", "node.kube_proxy"])
 def test_unreadable_config_file_error_names_its_path(module: str) -> None:
     result = run(module, "--config=/does/not/exist.yaml")
     assert (result.returncode, result.stdout) == (1, "")

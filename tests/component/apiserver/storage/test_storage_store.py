@@ -207,7 +207,7 @@ async def test_exact_revision_list_is_served_from_history_or_backend(
 def clear_watch_history(store: Any) -> None:
     replica = store._cache_replica
     for resource in replica.resources.values():
-        resource.restart_history(replica.gate.revision)
+        resource.restart_history(replica.revision_gate.revision)
 
 
 async def test_exact_list_at_a_compacted_revision_expires(backend: Backend, store: Store) -> None:

@@ -3,7 +3,7 @@
 They describe the machines that a provider creates, whose addresses and labels then reach the roles: local. libvirt. cloud.
 Only commands on the admin host read them: upgrade. watch.
 It has only one valid value: kubernetes_version
-They say where the admin host gets archives and binaries: software.air_gap software.mirror software.checksums software.conda_mirror software.debian_mirror upstream.path
+They are the admin host's sources: software.air_gap software.mirror software.checksums software.conda_mirror software.debian_mirror upstream.path
 The bundle stage adds them to the images that every node imports: images.archives
 The PKI stage puts them into certificates, which the roles only copy: pki.algorithm pki.ca_lifetime
 The add-on stage applies them through the API: addons

@@ -219,13 +219,14 @@ network.bgp.asn network.bgp.peers network.bgp.announce:
     peers.asn=64513
     peers.password=example
     announce=[pods]
-  examples/w1 /etc/kubeforge/firewall.json: exposes_pods=true
   examples/w1 packages(): names=bird2
   examples/w1 bird: state=stopped
   examples/w1 kube-network-bird: |
     ExecStart=/usr/sbin/bird -f -c /run/kube-network/bird.conf -s /run/kube-network/bird.ctl
     ExecReload=/usr/sbin/birdc -s /run/kube-network/bird.ctl configure
-  examples/w1 /etc/kubeforge/firewall.json: groups.routers=[10.94.0.2]
+  examples/w1 /etc/kubeforge/firewall.json: |
+    exposes_pods=true
+    groups.routers=[10.94.0.2]
 dns.provider:
   external/cp1 adopted/cp1 roles: no cluster_dns
   external/cp1 ClusterRole:kubeforge:cluster-dns: no ...
