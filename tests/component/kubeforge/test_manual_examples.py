@@ -35,6 +35,7 @@ _OTHER_YAML = {
     ("ansible-collection.md", "- name"): "a playbook, which tests/support/collection.py runs",
     ("develop.md", "pools"): "a file for `kubeforge dev --nodes-file`",
     ("develop.md", "seed"): "a file for `kubeforge dev --faults`",
+    ("nodes.md", "deviceListStrategy"): "values for the chart of NVIDIA's device plugin",
 }
 
 
