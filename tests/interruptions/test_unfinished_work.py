@@ -134,7 +134,9 @@ def test_rollback_leaves_no_journal_and_applies_no_edit(harness):
         site.operation = site.operation._replace(**EDITS)
         code, output = run_with_output(site, "rollback --yes")
         assert code == 0 and "pending edits" in output, output
-        assert not has_edits(site) and not any(site.state.journal_dir.iterdir())
+        # The Secrets stay encrypted, so that record is still true.
+        assert not has_edits(site)
+        assert set(site.state.journal_dir.iterdir()) == {site.state.encrypted_secrets_marker}
 
 
 @pytest.mark.parametrize(("point", "admin_host"), [("cp1 unit kube-proxy", "same"), ("cp1 ready", "new")])
