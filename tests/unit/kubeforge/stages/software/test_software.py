@@ -15,7 +15,7 @@ from kubeforge.config import software
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
 from kubeforge.operations.upgrade import config_rollout, etcd
-from kubeforge.stages.software import downgrades, downloads, installed, stage, switching
+from kubeforge.stages.software import downgrades, installed, stage, switching
 from tests.support import releases
 
 RELEASE = software.Release("etcd", "3.6.14", releases.ARCH)
