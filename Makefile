@@ -22,7 +22,7 @@ STAMP := $(VENV)/.installed
 RUNTIME_STAMP := $(if $(wildcard $(STAMP)),$(STAMP),$(VENV)/.runtime)
 CONSTRAINTS := --constraints scripts/constraints.txt
 # uv with pip's settings, such as a mirror.
-UV := $(BIN)/python -P kubeforge/stages/bundle/pip_settings.py $(BIN)/uv
+UV := $(BIN)/python -P kubeforge/software/bundle/pip_settings.py $(BIN)/uv
 SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
 APT_STAMP := .cache/.apt
 COMMA := ,

@@ -102,7 +102,7 @@ requirements() {
 }
 
 # Verifies the whole air gap file, and writes its wheels and their list into the directory $1.
-# kubeforge/stages/bundle/air_gap_file.py describes the format.
+# kubeforge/software/bundle/air_gap_file.py describes the format.
 unpack_wheels() {
   "$python" -I - "$air_gap" "$1" <<'END'
 import hashlib, json, pathlib, platform, re, sys, tarfile

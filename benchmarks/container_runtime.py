@@ -20,8 +20,8 @@ import measure
 from pod_latency import IMAGE
 
 from kubeforge.inventory import load, model
+from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as state
 
 # Runs on the machine with its services' Python; prints the seconds that `count` pods took.

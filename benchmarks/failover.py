@@ -32,9 +32,8 @@ import uvloop
 from control_plane.api import errors, resources
 from control_plane.client import config, rest
 from kubeforge.inventory import load, model
+from kubeforge.providers import interface, provisioning
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as state
 
 NAMESPACE = "bench-failover"

@@ -22,8 +22,8 @@ from pathlib import Path
 import measure
 
 from kubeforge.inventory import load, model
+from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as state
 
 UNITS = (

@@ -1,5 +1,5 @@
 ---
-# The steps of `kubeforge adopt`. kubeforge/workflows/adoption/steps.py selects one by its tag, for one machine at a time.
+# The steps of `kubeforge adopt`. kubeforge/adoption/steps.py selects one by its tag, for one machine at a time.
 
 - name: Prepare
   hosts: all

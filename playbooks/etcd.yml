@@ -1,5 +1,5 @@
 ---
-# One step of an etcd upgrade on one member. kubeforge/operations/upgrade/etcd.py sets the variables.
+# One step of an etcd upgrade on one member. kubeforge/rollout/etcd.py sets the variables.
 
 - name: Upgrade etcd
   hosts: etcd

@@ -1,8 +1,8 @@
 ---
 # Configures every machine as the inventory describes. It is idempotent, and serves both installation and later changes.
 # No task waits for another machine until the last play. Services start in the background and retry their connections.
-# `kubeforge` runs only the roles whose inputs have changed, by their tags: see kubeforge/stages/converge/selection.py.
-# On a running cluster it runs several times, as a rollout: see kubeforge/operations/upgrade/config_rollout.py.
+# `kubeforge` runs only the roles whose inputs have changed, by their tags: see kubeforge/converge/selection.py.
+# On a running cluster it runs several times, as a rollout: see kubeforge/rollout/config_rollout.py.
 # With kubeforge_keeps_records, machines record each role's files. No role removes itself: the last task removes what is no longer wanted.
 # group_vars derives the roles' variables from settings that `kubeforge` has validated, and the tests check them against the
 # roles' argument specs. Validation is off here, because it would make up a quarter of the tasks in every run.
@@ -221,7 +221,7 @@
     - name: Remove what is no longer wanted
       kubeforge.machine.prune:
         features: "{{ kubeforge_feature_table_json }}"
-        # `kubeforge` first stops the leaving ones in waves: see kubeforge/operations/upgrade/feature_removal.py.
+        # `kubeforge` first stops the leaving ones in waves: see kubeforge/rollout/feature_removal.py.
         wanted: "{{ kubeforge_features + kubeforge_leaving_features | default([]) }}"
         volume_directory: "{{ node_storage_path if 'node-storage' in kubeforge_features else '' }}"
         held: "{{ kubeforge_rollout is defined and kubeforge_rollout.held is exists }}"

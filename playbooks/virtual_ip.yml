@@ -1,5 +1,5 @@
 ---
-# Changes the API's virtual IPs on all load balancers at the same time: see kubeforge/operations/migration/api_address.py.
+# Changes the API's virtual IPs on all load balancers at the same time: see kubeforge/migrations/api_address.py.
 
 - name: Virtual IPs
   hosts: api_address

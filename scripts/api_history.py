@@ -20,7 +20,7 @@ from typing import Any
 from control_plane import KUBERNETES_VERSION
 from control_plane.api import schema
 from kubeforge.config import software, upstream
-from kubeforge.stages.software import api_history
+from kubeforge.software import api_history
 
 _OLDEST_SCHEMA = 25
 _REMOVAL_MARKER = re.compile(r"func \(in \*(\w+)\) APILifecycleRemoved\(\).*\n\s*return 1, (\d+)")

@@ -53,7 +53,7 @@ while read -r checksum path; do
 done <"$pins"
 
 # The raw files still name the directory in which they were built. conda.py writes ones that do not.
-OPENSSL_CONF=/dev/null "$work/raw/bin/python$version" -I "$clone/kubeforge/stages/bundle/conda.py" "$work/tree" "$place" "$work"/*.conda ||
+OPENSSL_CONF=/dev/null "$work/raw/bin/python$version" -I "$clone/kubeforge/software/bundle/conda.py" "$work/tree" "$place" "$work"/*.conda ||
   fail "the downloaded Python does not run in $work" "it needs glibc 2.28, and a file system without noexec; or $own_python"
 [ ! -f /etc/ssl/certs/ca-certificates.crt ] || ln -sf /etc/ssl/certs/ca-certificates.crt "$work/tree/ssl/cert.pem"
 rm -rf "$directory"

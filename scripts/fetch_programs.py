@@ -14,7 +14,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from kubeforge.stages.provision.local import apt_sources, host, image
+from kubeforge.providers.local import host, image
+from kubeforge.software import apt_sources
 
 #: The package of each program.
 PACKAGES = {"haproxy": "haproxy", "keepalived": "keepalived", "nft": "nftables"}

@@ -12,8 +12,8 @@ from pathlib import Path
 from control_plane.lib.files import atomic_write
 from kubeforge import errors
 from kubeforge.config import software
-from kubeforge.stages.bundle import cache
-from kubeforge.stages.software import debian_restic
+from kubeforge.software import debian_restic
+from kubeforge.software.bundle import cache
 
 
 def main() -> None:

@@ -18,7 +18,7 @@ from typing import Any
 
 from kubeforge import errors
 from kubeforge.config import providers, software
-from kubeforge.stages.bundle import cpython, python_dependencies
+from kubeforge.software.bundle import cpython, python_dependencies
 
 ROOT = Path(__file__).parents[1]
 DIRECTORY = ROOT / "requirements"

@@ -16,7 +16,7 @@ import tempfile
 from pathlib import Path
 
 from kubeforge import __version__
-from kubeforge.stages.bundle import python_dependencies
+from kubeforge.software.bundle import python_dependencies
 
 ROOT = Path(__file__).resolve().parents[1]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 from tests.support import dataset
 from tests.support.dataset import Object
 

@@ -20,7 +20,7 @@ import measure
 from comparison import cluster
 from comparison.client import Job, write
 from comparison.side import Failure, Side
-from kubeforge.stages.bundle import cache, images, python_dependencies
+from kubeforge.software.bundle import cache, images, python_dependencies
 from tests.component import netns
 from tests.component.apiserver.running_server import RunningServer, find_kubectl
 from tests.component.kubelet.node_machine import NODE, Containerd, Node, is_ready

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterable
 from pathlib import Path
 
-from kubeforge.stages.provision.local import cgroups
+from kubeforge.providers.local import cgroups
 
 
 def _cgroup(container: str) -> Path:

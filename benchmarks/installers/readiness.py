@@ -8,7 +8,7 @@ from pathlib import Path
 
 from control_plane.api import errors, resources
 from control_plane.client import config, rest
-from kubeforge.stages.verify import stage as verify
+from kubeforge.health import verify
 from tests.e2e.machines import Servers
 
 POLL_SECONDS = 0.2

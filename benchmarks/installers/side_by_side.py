@@ -21,7 +21,7 @@ from control_plane.api import resources
 from installers import checkouts, machine_usage, readiness
 from installers.with_kubeadm import KubeadmInstaller
 from installers.with_kubeforge import KubeForgeInstaller
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.e2e import machines
 from tests.support import releases
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 
 from installers import checkouts
-from kubeforge.stages.converge import ansible
+from kubeforge.converge import ansible
 from kubeforge.state import local as states
 from tests.e2e.machines import Servers
 

@@ -13,15 +13,15 @@ import msgspec
 import typer
 
 from kubeforge import errors
+from kubeforge.adoption import assessment, findings, inspection, record, rehearsal, steps
 from kubeforge.cli import common, init_from, upstream_options
+from kubeforge.commands import pipeline
+from kubeforge.commands.plan import preview as planning
 from kubeforge.config import hardening
 from kubeforge.inventory import load, model
-from kubeforge.operations.rehearsal import report, runner
 from kubeforge.paths import expand_home
+from kubeforge.rehearsal import report, runner
 from kubeforge.state import local as states
-from kubeforge.workflows import pipeline
-from kubeforge.workflows.adoption import assessment, findings, inspection, record, rehearsal, steps
-from kubeforge.workflows.plan import stage as planning
 
 
 def adopt(

@@ -11,13 +11,13 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors, waiting
+from kubeforge.air_gap import check, save
 from kubeforge.cli import common, help, inventories, signals
 from kubeforge.config import software
+from kubeforge.images import push, references
 from kubeforge.inventory import load, model
-from kubeforge.operations.images import push, references
 from kubeforge.paths import expand_home
-from kubeforge.stages.bundle import air_gap, air_gap_file, installer
-from kubeforge.workflows.air_gap import check, save
+from kubeforge.software.bundle import air_gap, air_gap_file, installer
 
 app = typer.Typer(
     name="air-gap", help="Save or check the file for a site without a network.", no_args_is_help=True

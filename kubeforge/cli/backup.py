@@ -13,20 +13,20 @@ import typer
 from control_plane.lib.datastore_files import keys, retention
 from control_plane.lib.s3 import bucket
 from kubeforge import api_session, errors
-from kubeforge.cli import common, signals, volume_actions
-from kubeforge.inventory import model
-from kubeforge.operations.backup import (
+from kubeforge.backups import (
     check,
+    datastore,
     key_checks,
     keyless_backups,
     locations,
     record,
     restore_preparation,
 )
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.volumes import copies
+from kubeforge.cli import common, signals, volume_actions
+from kubeforge.inventory import model
 from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
+from kubeforge.volumes import copies
 
 
 @contextlib.contextmanager

@@ -1,6 +1,6 @@
 """Helpers that commands share: opening and locking a cluster, prompts and progress.
 
-`kubeforge.state.remote` is imported lazily, because loading its SSH library takes longer than the commands
+`kubeforge.remote_state` is imported lazily, because loading its SSH library takes longer than the commands
 that do not need it take to run.
 """
 
@@ -27,8 +27,8 @@ from kubeforge.state import journal
 from kubeforge.state import local as states
 
 if TYPE_CHECKING:
+    from kubeforge.remote_state import session
     from kubeforge.ssh import client as ssh
-    from kubeforge.state.remote import session
 from kubeforge.cli.signals import interrupt_on_signals
 
 InventoryOption = model.Sources | None
@@ -91,9 +91,9 @@ def require_state(inventory: model.Inventory, state: states.ClusterState) -> Non
     """
     if state.super_admin_kubeconfig.exists():
         return
-    from kubeforge.state.remote import stage
+    from kubeforge.remote_state import fetching
 
-    problems = stage.refresh_local_state(inventory, state, now())
+    problems = fetching.refresh_local_state(inventory, state, now())
     if state.super_admin_kubeconfig.exists():
         return
     if problems:
@@ -120,9 +120,9 @@ def refresh_state(inventory: model.Inventory, state: states.ClusterState) -> tup
 
     Raises: errors.StateError if the local and remote states have diverged.
     """
-    from kubeforge.state.remote import stage
+    from kubeforge.remote_state import fetching
 
-    return stage.refresh_local_state(inventory, state, now())
+    return fetching.refresh_local_state(inventory, state, now())
 
 
 def require_converged(inventory: model.Inventory, state: states.ClusterState) -> None:
@@ -142,7 +142,7 @@ def offer_pulumi_install(inventory: model.Inventory) -> None:
     """
     if not clouds.is_cloud_provider(inventory.settings):
         return
-    from kubeforge.stages.provision.stacks import automation
+    from kubeforge.providers.stacks import automation
 
     try:
         automation.find_engine()
@@ -195,14 +195,14 @@ def working(
 
     Raises: errors.StateError naming the current lock holder, or the unfinished work that has to come first.
     """
-    from kubeforge.operations.membership import recognition
-    from kubeforge.state.remote import session, stage
+    from kubeforge.membership import recognition
+    from kubeforge.remote_state import fetching, session
 
     with state.lock(), interrupt_on_signals(), session.Session(state, what, now()) as active_session:
         recognition.release_host_keys(inventory, state)
-        active_session.acquire_locks(stage.control_plane_machines(inventory, state))
+        active_session.acquire_locks(fetching.control_plane_machines(inventory, state))
         if fetch:
-            active_session.fetched_newer_state = stage.update_local_state(
+            active_session.fetched_newer_state = fetching.update_local_state(
                 inventory, state, active_session.connections(), now()
             )
         state.command = what.split()[0]

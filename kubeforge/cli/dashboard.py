@@ -13,7 +13,7 @@ import typer
 
 from kubeforge import api_session, errors
 from kubeforge.cli import common, output, signals
-from kubeforge.workflows.dashboard import cluster, server
+from kubeforge.dashboard import cluster, server
 
 
 def dashboard(

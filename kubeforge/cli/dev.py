@@ -249,7 +249,7 @@ def _check_combinations(given: list[str]) -> None:
 
 def _check_manifests(paths: list[Path], report_format: model.Format, flags: list[str]) -> int:
     from kubeforge.dev.check import reports, run
-    from kubeforge.stages.builtin_objects.gateway_api import crds
+    from kubeforge.objects.gateway_api import crds
 
     misplaced_option = next((str(path) for path in paths if str(path).startswith("--")), "")
     if misplaced_option:

@@ -7,16 +7,16 @@ from collections.abc import Mapping, Sequence
 from rich import table, text
 
 from kubeforge import errors
+from kubeforge.air_gap import check as air_gap
 from kubeforge.cli import common, output
+from kubeforge.commands.decisions import observation
 from kubeforge.inventory import load, members, model
-from kubeforge.operations.migration import kinds, schedule
-from kubeforge.stages.preflight import checks, facts, stage
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.software import end_of_life
+from kubeforge.migrations import kinds, schedule
+from kubeforge.preflight import checks, facts, inspection
+from kubeforge.providers import provisioning
+from kubeforge.software import end_of_life
 from kubeforge.state import identity, journal
 from kubeforge.state import local as states
-from kubeforge.workflows.air_gap import check as air_gap
-from kubeforge.workflows.decisions import observation
 
 
 def doctor(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:
@@ -72,7 +72,7 @@ def _run_preflight_checks(
         observation.require_possible(due, installed, cluster_inventory, state)
         return schedule.with_old_values(cluster_inventory, due)
 
-    return stage.run(
+    return inspection.run(
         cluster_inventory,
         state.known_hosts,
         lambda machine, text: None,

@@ -10,24 +10,24 @@ import typer
 
 from control_plane.lib.datastore_files import archive
 from kubeforge import errors
+from kubeforge.backups import datastore, key_checks, keyless_backups, lost_datastore
 from kubeforge.cli import common, output
+from kubeforge.commands import system_packages
 from kubeforge.config import backups, node_storage
+from kubeforge.converge import ansible
+from kubeforge.converge import playbooks as converge
+from kubeforge.destruction import cloud_cleanup
+from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import clouds, hybrid, model
-from kubeforge.operations.backup import key_checks, keyless_backups, lost_datastore
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.destruction import machines as destruction
-from kubeforge.operations.migration import network_plugin
+from kubeforge.migrations import network_plugin
+from kubeforge.objects import volume_losses
+from kubeforge.preflight import inspection as preflight
+from kubeforge.preflight import ownership
 from kubeforge.progress import Reporter
-from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
-from kubeforge.stages.converge import ansible
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import ownership
-from kubeforge.stages.preflight import stage as preflight
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import provisioning
+from kubeforge.remote_state import exchange
 from kubeforge.state import encryption_keys, identity, journal
 from kubeforge.state import local as states
-from kubeforge.state.remote import exchange
-from kubeforge.workflows import system_packages
 
 _RETAINED_RECORD = "retained-volumes.json"
 
@@ -194,7 +194,7 @@ def _remove_state(state: states.ClusterState) -> None:
 
 def _describe_remaining_resources(inventory: model.Inventory, kept_disks: dict[str, int] | None) -> str:
     """Describe the cloud resources that remain and what they cost."""
-    from kubeforge.stages.provision.stacks import prices
+    from kubeforge.providers.stacks import prices
 
     provider = inventory.settings.provider
     if kept_disks is None:

@@ -16,7 +16,7 @@ import typer
 
 from kubeforge import errors, vault_values
 from kubeforge.cli import output
-from kubeforge.stages.bundle import cache
+from kubeforge.software.bundle import cache
 
 try:
     from typer import TyperException as Refusal

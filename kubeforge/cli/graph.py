@@ -21,7 +21,7 @@ def graph(
     ] = None,
 ) -> None:
     """Draw the inventory's machines, zones and load balancers as SVG, without contacting the cluster."""
-    from kubeforge.workflows.plan import topology
+    from kubeforge.commands.plan import topology
 
     cluster_inventory, state = common.open_cluster(inventory)
     common.warn_about_unused_variables(cluster_inventory)

@@ -14,8 +14,7 @@ from rich import table
 from control_plane.api.resources import PODS
 from kubeforge import api_session, errors, progress, waiting
 from kubeforge.cli import common, help, inventories, machine_lookup, output
-from kubeforge.inventory import load, model
-from kubeforge.operations.images import (
+from kubeforge.images import (
     archives,
     cri,
     engines,
@@ -24,12 +23,13 @@ from kubeforge.operations.images import (
     push,
     pushed,
     references,
+    required_images,
     save,
 )
+from kubeforge.inventory import load, model
 from kubeforge.paths import expand_home
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import provisioning
 from kubeforge.state import local as states
-from kubeforge.workflows import required_images
 
 app = typer.Typer(
     name="images",

@@ -15,11 +15,11 @@ from kubeforge import api_session, errors
 from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
-from kubeforge.operations import users
-from kubeforge.stages.pki import kubeconfig_merge
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import issuing as pki
+from kubeforge.pki import kubeconfig_merge
+from kubeforge.remote_state import fetching as remote_state
 from kubeforge.state import local as states
-from kubeforge.state.remote import stage as remote_state
+from kubeforge.users import tokens
 
 
 def kubeconfig(
@@ -93,7 +93,7 @@ def kubeconfig(
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
     if user:
-        issue = users.issue_certificate_kubeconfig if certificate else users.issue_kubeconfig
+        issue = tokens.issue_certificate_kubeconfig if certificate else tokens.issue_kubeconfig
         output.echo_exactly(
             api_session.run_coroutine(issue(cluster_inventory, state, user, groups, expires)), nl=False
         )
@@ -134,7 +134,7 @@ def _renew_admin_kubeconfigs(
 def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> datetime.timedelta:
     try:
         duration = decode.parse_duration(validity)
-        users.check(user, groups, duration)
+        tokens.check(user, groups, duration)
     except (ValueError, OverflowError) as error:
         raise typer.BadParameter(str(error)) from error
     return duration
@@ -143,8 +143,8 @@ def _parse_validity(user: str, groups: tuple[str, ...], validity: str) -> dateti
 def _revoke_user_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, user: str, now: datetime.datetime
 ) -> None:
-    async def revoke_credentials(api: rest.Client) -> tuple[int, tuple[users.Credential, ...]]:
-        return await users.revoke_credentials(api, user, now), await users.list_credentials(api, now)
+    async def revoke_credentials(api: rest.Client) -> tuple[int, tuple[tokens.Credential, ...]]:
+        return await tokens.revoke_credentials(api, user, now), await tokens.list_credentials(api, now)
 
     count, remaining = api_session.run(state, revoke_credentials)
     # A revocation must not wait for the cluster's lock. A restore may have read the records already, though.
@@ -173,7 +173,7 @@ def _list_user_kubeconfigs(
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("USER", "GROUPS", "EXPIRES"):
         output_table.add_column(heading, no_wrap=True)
-    for credential in api_session.run(state, lambda api: users.list_credentials(api, now)):
+    for credential in api_session.run(state, lambda api: tokens.list_credentials(api, now)):
         expires = _format_local_time(credential.expires) + (
             " (certificate)" if credential.is_certificate else ""
         )

@@ -15,9 +15,9 @@ from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
 from kubeforge.inventory.features import table as features
+from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
-from kubeforge.stages.provision import stage as provisioning
 
 UNITS = (
     *(

@@ -14,18 +14,18 @@ from rich import text
 from control_plane.lib import rehearsal_protocol
 from kubeforge import __version__, data_loss, errors, progress
 from kubeforge.cli import common, output, scope, signals, version
+from kubeforge.commands import limited_runs
+from kubeforge.commands.plan import model
+from kubeforge.commands.plan import preview as planning
+from kubeforge.effects import assessment, guard
+from kubeforge.effects import report as effects_report
+from kubeforge.effects.model import Effects
 from kubeforge.inventory import load
 from kubeforge.inventory.model import Inventory
-from kubeforge.operations.effects import assessment, guard
-from kubeforge.operations.effects import report as effects_report
-from kubeforge.operations.effects.model import Effects
-from kubeforge.operations.rehearsal import configuration, report, runner
-from kubeforge.operations.volumes import preview
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import provisioning
+from kubeforge.rehearsal import configuration, report, runner
 from kubeforge.state import local as states
-from kubeforge.workflows import limited_runs
-from kubeforge.workflows.plan import model
-from kubeforge.workflows.plan import stage as planning
+from kubeforge.volumes import preview
 
 EXIT_CHANGES = 2
 """Exit code when there is something to do."""

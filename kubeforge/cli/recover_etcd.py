@@ -7,12 +7,11 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
+from kubeforge.backups import datastore, etcd_health
 from kubeforge.cli import common, output
-from kubeforge.operations import machine_status
-from kubeforge.operations.backup import etcd_health
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages.pki import expiry_report
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.pki import expiry_report
+from kubeforge.providers import provisioning
+from kubeforge.status import machine_status
 
 
 def recover_etcd(

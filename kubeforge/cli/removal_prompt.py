@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from kubeforge.change import consent
 from kubeforge.cli import common
+from kubeforge.commands.decisions import decision, observation
 from kubeforge.inventory import model
 from kubeforge.state import local as states
-from kubeforge.workflows.decisions import consent, decision, observation
 
 _Result = TypeVar("_Result")
 

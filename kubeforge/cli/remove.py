@@ -11,22 +11,23 @@ import msgspec
 import typer
 
 from kubeforge import data_loss, errors
+from kubeforge.backups import scheduled
+from kubeforge.change.consent import Consent
 from kubeforge.cli import common, output, volume_actions
+from kubeforge.commands import preparation
+from kubeforge.commands.context import Context
+from kubeforge.commands.decisions import decision
+from kubeforge.commands.decisions.model import Plan
 from kubeforge.config import decode
+from kubeforge.effects import guard
 from kubeforge.inventory import applied, model
-from kubeforge.operations.backup import scheduled
-from kubeforge.operations.effects import guard
-from kubeforge.operations.membership import credentials, stage
-from kubeforge.stages.builtin_objects import drain, volume_losses
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.membership import credentials, removal
+from kubeforge.objects import volume_losses
+from kubeforge.providers import provisioning
+from kubeforge.remote_state import revisions
 from kubeforge.state import journal
 from kubeforge.state import local as states
-from kubeforge.state.remote import revisions
-from kubeforge.workflows import preparation
-from kubeforge.workflows.context import Context
-from kubeforge.workflows.decisions import decision
-from kubeforge.workflows.decisions.consent import Consent
-from kubeforge.workflows.decisions.model import Plan
+from kubeforge.workloads import drain
 
 
 def _accepts_offer_to_move(inventory: model.Inventory, state: states.ClusterState, names: list[str]) -> bool:
@@ -85,7 +86,7 @@ def remove(
         # An interrupted move has been decided, and may keep pods down until it is finished.
         if not journal.entries(state, journal.VOLUMES):
             plan = _decide(connected_inventory, state, names, given, force=force, moves_volumes=True)
-            stage.require_quorum(connected_inventory, state, plan.membership.first)
+            removal.require_quorum(connected_inventory, state, plan.membership.first)
         volume_actions.vacate(
             cluster_inventory, state, names, yes=yes, force=force, allows_downtime=allow_downtime
         )
@@ -112,7 +113,7 @@ def remove(
                     )
 
             active_session.release_locks(*names)
-            warnings = stage.remove_machines(
+            warnings = removal.remove_machines(
                 plan.inventory,
                 state,
                 to_remove,
@@ -150,11 +151,11 @@ def _decide(
 ) -> Plan:
     """Return the plan, if the user has agreed to all of it. Raises: errors.KubeforgeError."""
     # An interrupted run may have left nothing to do but to publish the state.
-    removed_names = stage.already_removed(inventory, state, names)
-    leaving = stage.find_members(inventory, state, [name for name in names if name not in removed_names])
+    removed_names = removal.already_removed(inventory, state, names)
+    leaving = removal.find_members(inventory, state, [name for name in names if name not in removed_names])
     journal.require_allowed(state, journal.MACHINE_REMOVAL)
     revisions.require_passphrase(state)
-    stage.require_remaining_datastore(state, leaving)
+    removal.require_remaining_datastore(state, leaving)
     plan = decision.decide_removal(inventory, leaving, force=force, moves_volumes=moves_volumes)
     flags = [*(["--force"] if force else []), *(["--move-volumes"] if moves_volumes else [])]
     with contextlib.closing(common.create_reporter()) as view:

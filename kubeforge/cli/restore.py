@@ -11,11 +11,10 @@ import typer
 
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
+from kubeforge.backups import datastore, restore_preparation
 from kubeforge.cli import backup, common, output
-from kubeforge.operations.backup import restore_preparation
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.volumes import transfer
-from kubeforge.workflows import pipeline, restoration
+from kubeforge.commands import pipeline, restoration
+from kubeforge.volumes import transfer
 
 
 def _read_encryption_keys(file: Path | None) -> at_rest.Keys | None:

@@ -8,21 +8,21 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
+from kubeforge.change.consent import Consent
 from kubeforge.cli import common, output
+from kubeforge.commands import pending_edits, pipeline
+from kubeforge.effects import guard
+from kubeforge.health import last_failure
 from kubeforge.inventory import applied, members, model
-from kubeforge.operations.effects import guard
-from kubeforge.operations.membership import removal_plan
-from kubeforge.operations.upgrade import kubernetes_rollback, lasting_changes, waves
-from kubeforge.operations.upgrade import rollback as rollouts
-from kubeforge.operations.volumes import transfer
-from kubeforge.stages.preflight import stage as preflight
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.verify import last_failure
+from kubeforge.membership import removal_plan
+from kubeforge.preflight import inspection as preflight
+from kubeforge.providers import provisioning
+from kubeforge.remote_state import session
+from kubeforge.rollout import kubernetes_rollback, lasting_changes, waves
+from kubeforge.rollout import rollback as rollouts
 from kubeforge.state import identity, journal
 from kubeforge.state import local as states
-from kubeforge.state.remote import session
-from kubeforge.workflows import pending_edits, pipeline
-from kubeforge.workflows.decisions.consent import Consent
+from kubeforge.volumes import transfer
 
 _KUBERNETES_STAGES = ("preflight", "pki", "bundle", "converge", "builtin_objects", "verify")
 _OWN_SETTINGS = ("upgrade", "upstream.version")

@@ -11,11 +11,11 @@ import typer
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.cli import common
+from kubeforge.commands import pipeline, rotation
+from kubeforge.commands.rotation import CA_PATHS as CA_PATHS
+from kubeforge.commands.rotation import ROTATION_TARGETS as ROTATION_TARGETS
 from kubeforge.inventory import model
-from kubeforge.stages.pki import custom_ca
-from kubeforge.workflows import pipeline, rotation
-from kubeforge.workflows.rotation import CA_PATHS as CA_PATHS
-from kubeforge.workflows.rotation import ROTATION_TARGETS as ROTATION_TARGETS
+from kubeforge.pki import custom_ca
 
 ResultT = TypeVar("ResultT")
 _roll_out_new_keys = rotation._roll_out_new_keys

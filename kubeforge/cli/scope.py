@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
+from kubeforge.converge import selection
 from kubeforge.inventory import host_patterns, model
-from kubeforge.stages.converge import selection
 
 Limit = Annotated[
     str | None,

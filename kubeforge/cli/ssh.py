@@ -12,8 +12,8 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common, machine_lookup
 from kubeforge.inventory import connection
+from kubeforge.providers import provisioning
 from kubeforge.ssh import trust
-from kubeforge.stages.provision import stage as provisioning
 
 
 def ssh(

@@ -8,10 +8,9 @@ from typing import Annotated
 import typer
 
 from kubeforge.cli import common
-from kubeforge.operations import shutdown
-from kubeforge.operations.destruction import machines as destruction
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.commands import shutdown
+from kubeforge.destruction import machines as destruction
+from kubeforge.providers import interface, provisioning
 
 
 def start(

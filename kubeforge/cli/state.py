@@ -8,7 +8,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common, help, inventories, output
-from kubeforge.state.remote import exchange, stage
+from kubeforge.remote_state import exchange, fetching
 
 app = typer.Typer(
     name="state",
@@ -39,7 +39,7 @@ def pull(inventory: common.InventoryOption = None, force: Force = False) -> None
                 "no reachable control-plane machine has this cluster's state",
                 hint="check which machines are reachable with: kubeforge doctor",
             )
-        was_fetched = stage.update_local_state(
+        was_fetched = fetching.update_local_state(
             cluster_inventory, state, connections, common.now(), force=force
         )
     common.console.print(

@@ -6,11 +6,11 @@ import typer
 from rich import table, text
 
 from kubeforge import errors
+from kubeforge.addons import report
 from kubeforge.cli import common, output, version
-from kubeforge.operations import cluster_status
-from kubeforge.operations import machine_status as services
-from kubeforge.stages.addons import report
-from kubeforge.stages.pki import expiry_report
+from kubeforge.pki import expiry_report
+from kubeforge.status import cluster_status
+from kubeforge.status import machine_status as services
 
 EXIT_UNHEALTHY = 8
 """Exit code when something does not work, the same as verify's."""

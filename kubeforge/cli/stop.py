@@ -9,8 +9,8 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common
-from kubeforge.operations import shutdown
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.commands import shutdown
+from kubeforge.providers import provisioning
 
 
 def stop(

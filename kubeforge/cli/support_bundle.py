@@ -14,10 +14,10 @@ from control_plane.lib.files import atomic_write
 from kubeforge import errors, fan_out
 from kubeforge.cli import common, logs, output
 from kubeforge.inventory import model
-from kubeforge.operations import cluster_status
-from kubeforge.operations.support import redaction, sources
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import provisioning
 from kubeforge.state import local as states
+from kubeforge.status import cluster_status
+from kubeforge.support import redaction, sources
 
 _CONNECTIONS = 16
 

@@ -12,12 +12,12 @@ import typer
 from rich import table
 
 from kubeforge import errors
+from kubeforge.change import consent
 from kubeforge.cli import backup, common, removal_prompt, scope
+from kubeforge.commands import limited_runs, migration, pipeline, tool_installation
+from kubeforge.effects import guard
 from kubeforge.inventory import load, model
-from kubeforge.operations.effects import guard
 from kubeforge.state import local as states
-from kubeforge.workflows import limited_runs, migration, pipeline, tool_installation
-from kubeforge.workflows.decisions import consent
 
 
 def up(

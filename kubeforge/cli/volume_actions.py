@@ -10,8 +10,10 @@ from control_plane.client import rest
 from kubeforge import api_session, errors, progress
 from kubeforge.cli import common, output
 from kubeforge.inventory import model
-from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import (
+from kubeforge.objects import volume_losses
+from kubeforge.state import local as states
+from kubeforge.volumes import agents as agent_calls
+from kubeforge.volumes import (
     copies,
     disruption,
     holdings,
@@ -22,8 +24,7 @@ from kubeforge.operations.volumes import (
     selection,
     transfer,
 )
-from kubeforge.stages.builtin_objects import cordons, volume_losses
-from kubeforge.state import local as states
+from kubeforge.workloads import cordons
 
 _MAX_ROUNDS = 3
 

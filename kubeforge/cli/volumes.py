@@ -12,20 +12,12 @@ from rich import table
 from control_plane.lib.volume_copies import records
 from kubeforge import errors
 from kubeforge.cli import common, help, inventories, output, volume_actions
-from kubeforge.operations.effects import guard
-from kubeforge.operations.images.push import format_size
-from kubeforge.operations.volumes import agents as agent_calls
-from kubeforge.operations.volumes import (
-    copies,
-    listing,
-    observation,
-    planning,
-    rebinding,
-    selection,
-    transfer,
-)
+from kubeforge.commands import volume_recovery
+from kubeforge.effects import guard
+from kubeforge.images.push import format_size
 from kubeforge.state import encryption
-from kubeforge.workflows import volume_recovery
+from kubeforge.volumes import agents as agent_calls
+from kubeforge.volumes import copies, listing, observation, planning, rebinding, selection, transfer
 
 app = typer.Typer(
     name="volumes",

@@ -12,12 +12,12 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors, progress
+from kubeforge.change.consent import Consent
 from kubeforge.cli import common, inventories, output, signals
+from kubeforge.commands import pipeline
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
-from kubeforge.workflows import pipeline
-from kubeforge.workflows.decisions.consent import Consent
-from kubeforge.workflows.watch import loop, unit
+from kubeforge.watch import loop, unit
 
 
 def watch(

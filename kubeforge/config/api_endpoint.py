@@ -32,7 +32,7 @@ class ApiSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 MIGRATION = "api"
-"""The kind of migration that changes the address; see `kubeforge.operations.migration.api_address`."""
+"""The kind of migration that changes the address; see `kubeforge.migrations.api_address`."""
 URL = "the API's address"
 
 

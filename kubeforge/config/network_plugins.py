@@ -1,7 +1,7 @@
 """The third-party CNI plugins that `network.plugin` can select, and their add-ons.
 
 A configured add-on with the plugin's name replaces the default one, for example to use another version, a
-mirror or more values. Either gets the pod CIDR; see `kubeforge.stages.addons.cni_manifests`.
+mirror or more values. Either gets the pod CIDR; see `kubeforge.addons.cni_manifests`.
 
 Source: flannel's Documentation/kube-flannel.yml, Calico's manifests/calico.yaml and Cilium's chart; checksums
 are those of the files in the tagged sources.
@@ -313,7 +313,7 @@ def _validate_vxlan_settings(settings: schema.ClusterSettings) -> Iterator[tuple
 def plugin_warnings(settings: schema.ClusterSettings, *, prefers_dns_pods: bool = False) -> Iterator[str]:
     """Yield what works differently than the plugin's users expect.
 
-    With `prefers_dns_pods`, only the cluster knows whether it has them; see `stages.addons.dns_pods`.
+    With `prefers_dns_pods`, only the cluster knows whether it has them; see `kubeforge.addons.dns_pods`.
     """
     port = _tunnel_port(settings)
     if port != settings.network.vxlan_port and settings.provider not in ("none", "local", "libvirt"):

@@ -81,7 +81,7 @@ MigrationPhase = Literal["add", "move", "remove"]
 
 
 class Migration(msgspec.Struct, frozen=True, kw_only=True):
-    """The step of a migration that an inventory stands for; see `kubeforge.operations.migration`.
+    """The step of a migration that an inventory stands for; see `kubeforge.migrations`.
 
     `other` has the new values in the phase `add`, and later the old ones.
     """

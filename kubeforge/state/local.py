@@ -73,7 +73,7 @@ class ClusterState:
 
     @property
     def revision_file(self) -> Path:
-        """The remote revision last synced; see `kubeforge.state.remote.revisions`."""
+        """The remote revision last synced; see `kubeforge.remote_state.revisions`."""
         return self.root / "revision.json"
 
     @property
@@ -109,7 +109,7 @@ class ClusterState:
 
     @property
     def migration_file(self) -> Path:
-        """Exists while an address, a CIDR or the CNI plugin changes; see `kubeforge.operations.migration`."""
+        """Exists while an address, a CIDR or the CNI plugin changes; see `kubeforge.migrations`."""
         return self.root / "migration.json"
 
     @property
@@ -153,7 +153,7 @@ class ClusterState:
 
     @property
     def verify_kubelets_marker(self) -> Path:
-        """Exists once API servers verify kubelets; see `kubeforge.stages.preflight.kubelet_certificates`."""
+        """Exists once API servers verify kubelets; see `kubeforge.preflight.kubelet_certificates`."""
         return self.root / "verify-kubelets"
 
     @property
@@ -176,7 +176,7 @@ class ClusterState:
 
     @property
     def pushed_images_file(self) -> Path:
-        """Exists while images are kept for new nodes; see `kubeforge.operations.images.pushed`."""
+        """Exists while images are kept for new nodes; see `kubeforge.images.pushed`."""
         return self.root / "pushed-images.json"
 
     @property

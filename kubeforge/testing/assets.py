@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from kubeforge import errors
-from kubeforge.stages.bundle import cache
+from kubeforge.software.bundle import cache
 
 
 def create_envtest_assets(root: Path | None = None) -> Path:

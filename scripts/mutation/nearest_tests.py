@@ -20,7 +20,7 @@ _IMPORT = re.compile(r"^ *(?:from ([\w.]+) import (\([^)]*|.*)|import ([\w.]+))"
 _DEFINITION = re.compile(r" *(?:async def|def|class) (\w+)")
 _TEST_FUNCTION = re.compile(r"^(?:async )?def (test_\w+).*?(?=\n\n\n|\Z)", re.MULTILINE | re.DOTALL)
 #: The tests of what Ansible runs. They also cover the code that computes the roles' variables.
-_ANSIBLE_SOURCE = ("roles/", "playbooks/", "templates/", "kubeforge/stages/converge/")
+_ANSIBLE_SOURCE = ("roles/", "playbooks/", "templates/", "kubeforge/converge/")
 _ANSIBLE_TESTS = ("tests/unit/roles/", "tests/unit/playbooks/")
 _COMMON_NAMES = ("main.yml", "playbooks", "templates")
 #: A test file's distance is the number of imports between it and the mutant, up to this one.

@@ -38,13 +38,13 @@ AREAS = {
     ),
     "preemption": _modules("control_plane/scheduler", "preemption"),
     "files": _modules("control_plane/lib", "files/safe_remove datastore_files/retention"),
-    "restore": _modules("kubeforge/operations/backup", "restored_objects restored_nodes restored_access"),
+    "restore": _modules("kubeforge/backups", "restored_objects restored_nodes restored_access"),
     "removal": [
-        *_modules("kubeforge/operations/membership", "removal_plan quorum_check"),
-        *_modules("kubeforge/workflows/watch", "removal_guard repair_policy"),
+        *_modules("kubeforge/membership", "removal_plan quorum_check"),
+        *_modules("kubeforge/watch", "removal_guard repair_policy"),
     ],
-    "pruning": _modules("kubeforge/stages", "addons/pruning builtin_objects/pruning builtin_objects/drain"),
-    "rollback": _modules("kubeforge/operations/upgrade", "rollback kubernetes_rollback wave_outcomes"),
+    "pruning": _modules("kubeforge", "addons/pruning objects/pruning workloads/drain"),
+    "rollback": _modules("kubeforge/rollout", "rollback kubernetes_rollback wave_outcomes"),
 }
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import yaml
 
 from control_plane.client import config
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.chaos.api import Object
 from tests.chaos.checks import SILENCE_LIMIT
 from tests.chaos.disk import Disk

@@ -15,7 +15,7 @@ _BIN = Path(sys.executable).parent
 #: This release has kubernetes.core 6.
 _ANSIBLE = "ansible==12.3.0"
 _MAVEN = ("mvn", "--batch-mode", "--quiet", "compile", "dependency:copy-dependencies")
-_UV = (sys.executable, "-P", _ROOT / "kubeforge/stages/bundle/pip_settings.py", _BIN / "uv")
+_UV = (sys.executable, "-P", _ROOT / "kubeforge/software/bundle/pip_settings.py", _BIN / "uv")
 BUILD_COMMANDS = {
     "fabric8": _MAVEN,
     "official_java": _MAVEN,

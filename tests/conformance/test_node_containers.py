@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubeforge.stages.bundle.images import PAUSE
+from kubeforge.software.bundle.images import PAUSE
 from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, container, eventually, idle_pod, pod
 

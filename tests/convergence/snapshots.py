@@ -14,7 +14,7 @@ from typing import Any
 import yaml
 from cryptography import x509
 
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.e2e.cluster import Cluster, run
 from tests.e2e.machines import Servers
 

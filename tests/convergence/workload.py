@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from control_plane.lib.tls import certificates
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 from tests.e2e.cluster import Cluster, Object, container, eventually, pod, service, web_server
 from tests.support import host_programs
 

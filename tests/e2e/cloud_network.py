@@ -21,17 +21,9 @@ from typing import Any
 
 import msgspec
 
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import (
-    apt_sources,
-    host,
-    host_kernel,
-    image,
-    keys,
-    network,
-    podman_containers,
-    provider,
-)
+from kubeforge.providers import interface
+from kubeforge.providers.local import host, host_kernel, image, keys, network, podman_containers, provider
+from kubeforge.software import apt_sources
 from tests.component.kubeforge.cloud import plugin
 
 CLUSTER = "cloudy"

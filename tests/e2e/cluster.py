@@ -1,6 +1,6 @@
 """A cluster as its administrator sees it: the `kubeforge` command, kubectl and power switches.
 
-Source: the user's guide in docs/operate.md; `kubeforge.stages.provision.interface` for the switches.
+Source: the user's guide in docs/operate.md; `kubeforge.providers.interface` for the switches.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from typing import Any, TypeVar
 import yaml
 
 from kubeforge.config import families
-from kubeforge.stages.provision import interface, provider_for
-from kubeforge.stages.provision.local import network as local_network
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers import interface, provider_for
+from kubeforge.providers.local import network as local_network
+from kubeforge.providers.local import podman_containers
 from tests.support import egress
 from tests.support.waiting import poll_interval
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.cluster import Cluster, copy_inventory, eventually
 from tests.support import log_stores
-from tests.unit.kubeforge.operations.images import made as image_archives
+from tests.unit.kubeforge.images import made as image_archives
 
 # These modules hold checks that several test files run, and their failures should show the values.
 pytest.register_assert_rewrite(

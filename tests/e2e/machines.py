@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from kubeforge.stages.provision import interface, provider_for
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers import interface, provider_for
+from kubeforge.providers.local import podman_containers
 from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, Object, run
 from tests.support import egress
 

@@ -2,7 +2,7 @@
 
 import yaml
 
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.e2e.cluster import ON_THIS_DISK, run
 
 

@@ -8,7 +8,7 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 from tests.support import host_programs, image_recipes
 
 WASM, GREETING = "localhost/hello-wasm:1", "Hello from Wasm\n"

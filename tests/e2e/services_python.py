@@ -14,7 +14,7 @@ import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
 
-from kubeforge.stages.bundle import cpython
+from kubeforge.software.bundle import cpython
 from tests.e2e.cluster import Cluster, eventually
 from tests.support import certs
 

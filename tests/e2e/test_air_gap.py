@@ -20,8 +20,8 @@ import yaml
 
 from kubeforge import __version__
 from kubeforge.config import software
-from kubeforge.stages.bundle import cache, images, python_dependencies
-from kubeforge.stages.provision.local import network
+from kubeforge.providers.local import network
+from kubeforge.software.bundle import cache, images, python_dependencies
 from tests.e2e import machines
 from tests.e2e.cluster import (
     REPOSITORY,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.local import network
+from kubeforge.providers.local import network
 from kubeforge.state import encryption
 from tests.component.cloud_controller_manager import aws_world
 from tests.e2e.cluster import Cluster, copy_inventory, eventually, names, run, service, web_deployment

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from kubeforge.config import software
-from kubeforge.stages.base_tree import build
-from kubeforge.stages.base_tree import stage as base_tree
+from kubeforge.software.base_tree import build
+from kubeforge.software.base_tree import locks as base_tree
 
 PROGRAMS = {
     "bin/python3 -I -c 'import sqlite3, ssl, os; print(os.uname().machine)'": "{}",

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from control_plane.api import quantity
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import REGION
 from tests.component.kubeforge.cloud import plugin

@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from kubeforge.inventory import clouds
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from kubeforge.state import local as states
 from tests.e2e import cloud_network
 from tests.e2e.cloud_network import Region

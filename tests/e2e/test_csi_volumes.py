@@ -14,7 +14,7 @@ import pytest
 
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from kubeforge.stages.builtin_objects import disk_cleanup
+from kubeforge.destruction import disk_cleanup
 from tests.csi import driver as drivers
 from tests.csi.sidecars import Sidecars
 from tests.csi.storage import Storage

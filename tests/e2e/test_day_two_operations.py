@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kubeforge import errors
-from kubeforge.stages.bundle import release
+from kubeforge.software.bundle import release
 from tests.e2e import cis
 from tests.e2e.cluster import Cluster
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision import interface, provider_for
+from kubeforge.providers import interface, provider_for
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, eventually, idle_pod, kubeforge_command, run
 from tests.support import egress
 

@@ -30,7 +30,7 @@ ufw --force enable >/dev/null
 """
 _IMPATIENT_UP = """
 import runpy
-from kubeforge.stages.verify import machine_paths
+from kubeforge.health import machine_paths
 machine_paths.DEADLINE = 5.0
 runpy.run_module("kubeforge", run_name="__main__")
 """

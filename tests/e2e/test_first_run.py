@@ -21,8 +21,8 @@ import yaml
 from pip._internal.models.index import PyPI
 
 from kubeforge.config import schema, software
-from kubeforge.stages.bundle import cache, cpython, pip_settings
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
+from kubeforge.software.bundle import cache, cpython, pip_settings
 from tests.e2e import machines
 from tests.e2e.cluster import (
     ON_THIS_DISK,

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
 from tests.component.netns import enter_namespace
 from tests.e2e import machines, vpn_sites
 from tests.e2e.cluster import (
@@ -49,8 +49,8 @@ systemd-run --remain-after-exit --property=DefaultDependencies=no --property=Con
 _IMPATIENT_UP = """
 import runpy
 from kubeforge import api_session
-from kubeforge.stages.builtin_objects import stage
-from kubeforge.stages.verify import machine_paths
+from kubeforge.objects import stage
+from kubeforge.health import machine_paths
 machine_paths.DEADLINE = stage.API_DEADLINE = 5.0
 api_session.RETRY_SECONDS.update(dict.fromkeys(api_session.RETRY_SECONDS, 5.0))
 runpy.run_module("kubeforge", run_name="__main__")

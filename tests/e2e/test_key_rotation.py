@@ -9,9 +9,9 @@ from pathlib import Path
 
 from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import provisioning
+from kubeforge.remote_state import renewals
 from kubeforge.state import local as states
-from kubeforge.state.remote import renewals
 from tests.e2e.cluster import ROLLOUT_SECONDS, Cluster, eventually, idle_pod, service, web_deployment
 from tests.e2e.traffic import Traffic
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 from tests.component.cluster_dns.name_server import name_server
 from tests.component.monitoring import prometheus
 from tests.e2e.cluster import (

@@ -7,7 +7,7 @@ import sys
 import msgspec
 import pytest
 
-from kubeforge.stages.base_tree import stage as base_tree
+from kubeforge.software.base_tree import locks as base_tree
 from kubeforge.state import local as states
 from tests.e2e import busy, machines, other_systems
 from tests.e2e.cluster import REPOSITORY, ROLLOUT_SECONDS, Cluster, eventually, run

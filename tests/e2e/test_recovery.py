@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.provision import interface, provider_for
+from kubeforge.providers import interface, provider_for
 from tests.e2e.cluster import (
     CHEAP_LOGINS,
     ON_THIS_DISK,

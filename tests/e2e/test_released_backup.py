@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.bundle import release
+from kubeforge.software.bundle import release
 from tests.e2e.cluster import ROLLOUT_SECONDS, Cluster, copy_inventory, eventually, free_network_prefix, run
 from tests.e2e.released import LAST_WITH_SHARED_PROXY, RELEASED, install_release
 from tests.e2e.restoring import restore_and_expire_watches

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.stages.converge import variables
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.converge import variables
+from kubeforge.providers.local import podman_containers
 from tests.e2e.cluster import run
 from tests.e2e.machines import Servers, provision_servers
 

@@ -16,7 +16,7 @@ import bcrypt
 import pytest
 import yaml
 
-from kubeforge.operations.images import archives, cri
+from kubeforge.images import archives, cri
 from tests.component.span_collector import Collector, running_collector
 from tests.e2e import runtime_images
 from tests.e2e.cluster import Cluster, Object, copy_inventory, eventually, idle_pod, names, pod, run, workload

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from kubeforge import errors
-from kubeforge.stages.provision.local import cgroups, network, podman_containers
+from kubeforge.providers.local import cgroups, network, podman_containers
 from tests.e2e import services_python
 from tests.e2e.cluster import (
     Cluster,

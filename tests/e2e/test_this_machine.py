@@ -15,9 +15,9 @@ import pytest
 import yaml
 
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, cpython
-from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
+from kubeforge.software.bundle import bundles as bundle
+from kubeforge.software.bundle import cache, cpython
 from kubeforge.state import local as states
 from tests.e2e import machines
 from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, REPOSITORY, Object, run

@@ -18,8 +18,8 @@ from cryptography import x509
 
 from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load
-from kubeforge.operations.membership import credentials
-from kubeforge.stages.bundle import release
+from kubeforge.membership import credentials
+from kubeforge.software.bundle import release
 from kubeforge.state import local as states
 from tests.e2e import node_access, power_loss, services_python, shared_host, workload_checks
 from tests.e2e.busy import update_settings

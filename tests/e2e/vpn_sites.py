@@ -12,7 +12,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from kubeforge.stages.provision.local import network
+from kubeforge.providers.local import network
 from tests.component.netns import Namespace, Namespaces
 from tests.e2e import machines
 from tests.e2e.cluster import eventually, run

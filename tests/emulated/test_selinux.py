@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.preflight import facts, selinux
+from kubeforge.preflight import facts, selinux
 from tests.emulated import emulated_machine
 
 _ROOT = Path(__file__).parents[2]

@@ -9,7 +9,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 from tests.support.host_programs import image_file, program_with_libraries, resolve_program
 
 _HERE = Path(__file__).parent

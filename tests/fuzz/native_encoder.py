@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from control_plane.api import field_tags, protobuf_encoder, protobuf_native, protobuf_table, schema
-from kubeforge.stages.bundle import native_encoder
+from kubeforge.software.bundle import native_encoder
 from tests.support import typed_objects
 
 MUTANTS_PER_OBJECT = 40

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 from tests.e2e.cluster import Cluster, kubeforge_command
 
 _HERE = Path(__file__).parent

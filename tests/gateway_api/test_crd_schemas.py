@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 from tests.gateway_api.rule_comparison import RULES, Schema, disagreement, rule_text
 
 OUR_CRDS = {crd["spec"]["names"]["kind"]: crd for crd in crds.build_crds()}

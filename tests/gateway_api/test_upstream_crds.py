@@ -11,8 +11,8 @@ import subprocess
 from pathlib import Path
 
 from control_plane.client import config, rest
-from kubeforge.stages.builtin_objects import stage
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects import builtin_objects
+from kubeforge.objects.gateway_api import crds
 from tests.component.gateway.conftest import ingress_env  # noqa: F401  (a fixture)
 from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
 from tests.component.gateway.objects import condition_states, gateway, route
@@ -28,10 +28,13 @@ def server_side_apply(kubeconfig: Path, path: Path, *flags: str) -> subprocess.C
     return subprocess.run([*command, *flags, "-f", str(path)], capture_output=True, text=True, timeout=300)
 
 
-async def planned_changes(kubeconfig: Path) -> list[stage.Change] | None:
+async def planned_changes(kubeconfig: Path) -> list[builtin_objects.Change] | None:
     """Return what `up`, `plan` and upgrades would change in the CRDs, or None if they do not manage them."""
     async with rest.Client(config.load_kubeconfig(str(kubeconfig))) as api:
-        changes = [await stage.apply_object(api, crd, dry_run=True) for crd in await crds.crds_to_apply(api)]
+        changes = [
+            await builtin_objects.apply_object(api, crd, dry_run=True)
+            for crd in await crds.crds_to_apply(api)
+        ]
     return [change for change in changes if change] if changes else None
 
 

@@ -26,7 +26,7 @@ from control_plane.lib.gateway.ingress_classes import CONTROLLER
 from control_plane.lib.grpc.server import Server
 from control_plane.lib.http import server as http
 from kubeforge.config.gateway import GatewaySettings
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 from tests.parity import implementations
 from tests.parity.api_server import ApiServer, api_server
 from tests.parity.kubelet import node

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from control_plane.api import gated_fields, meta, schema
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 from tests.growth import examples
 
 #: A workload's pod template counts as one field, in which all fields of a pod grow by this share of its size.

@@ -10,7 +10,7 @@ import shlex
 from control_plane.lib.datastore_files import listing
 from control_plane.services.backup import __main__ as cluster_backup
 from control_plane.services.backup import run
-from kubeforge.operations.backup.scheduled import STATE_DIRECTORY
+from kubeforge.backups.scheduled import STATE_DIRECTORY
 from tests.interruptions.machines import UNITS, Machine
 
 DIRECTORY = "var/backups/kubeforge"

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from control_plane.api import meta
+from kubeforge.remote_state import archive
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive
 from tests.interruptions import invariants, machines, volumes
 
 _KEY = re.compile(

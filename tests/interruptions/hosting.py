@@ -7,11 +7,11 @@ import shutil
 import msgspec
 import pytest
 
-from kubeforge import waiting
+from kubeforge import providers, waiting
+from kubeforge.commands import admin_host
 from kubeforge.inventory import load
-from kubeforge.stages import admin_host, provision
-from kubeforge.stages.provision import interface
-from kubeforge.workflows.watch import loop, observations
+from kubeforge.providers import interface
+from kubeforge.watch import loop, observations
 from tests.interruptions import machines
 
 _ITERATIONS, _SECONDS_BETWEEN = 4, 400
@@ -75,7 +75,7 @@ def install(patch: pytest.MonkeyPatch) -> None:
             waiting.sleep_sync(_SECONDS_BETWEEN)
 
     patch.setattr(load, "load", load_as_local)
-    patch.setattr(provision, "provider_for", Provider)
+    patch.setattr(providers, "provider_for", Provider)
     patch.setattr(admin_host, "prepare_admin_host", lambda *arguments: None)
     patch.setattr(observations, "ready", ready_unless_cut_off)
     patch.setattr(loop.Watch, "run", watch_an_outage)

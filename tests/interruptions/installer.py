@@ -21,11 +21,10 @@ from control_plane.api import errors as api_errors
 from control_plane.client import config, rest
 from kubeforge import waiting
 from kubeforge.cli import error_reporting, main
-from kubeforge.operations.migration import api_address
+from kubeforge.migrations import api_address
+from kubeforge.software import debian_restic, packages
+from kubeforge.software.bundle import bundles, cpython, release
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.bundle import cpython, release
-from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.software import debian_restic, packages
 from kubeforge.state import encryption
 from kubeforge.state import local as states
 from tests.component.kubeforge import mock_machines

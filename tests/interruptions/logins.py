@@ -116,7 +116,7 @@ def _certificate(machine: Machine, kind: str) -> str:
 
 
 def _facts(machine: Machine, match: re.Match[str]) -> str:
-    """Answers kubeforge/stages/preflight/facts.py."""
+    """Answers kubeforge/preflight/facts.py."""
     units = "".join(
         machine.read(f"{UNITS}/{unit}.service") for unit in ("kube-apiserver", "kube-controller-manager")
     )

@@ -27,7 +27,7 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins import action
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import protocol, remote, resident
 
-from kubeforge.stages.converge import ansible, events
+from kubeforge.converge import ansible, events
 from kubeforge.state import local as states
 from tests.interruptions import logins, programs
 from tests.interruptions.machines import Machine

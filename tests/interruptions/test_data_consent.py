@@ -7,9 +7,9 @@ import json
 import pytest
 
 from control_plane.api import meta
-from kubeforge.operations.membership import stage
+from kubeforge.membership import removal
+from kubeforge.remote_state import revisions
 from kubeforge.state import journal, revocations
-from kubeforge.state.remote import revisions
 from tests.interruptions import hosting, operations, volumes, workloads
 from tests.interruptions.sites import run_with_output
 
@@ -72,14 +72,14 @@ def test_retained_volume_stays_on_the_users_own_machine(harness):
 
 
 def test_volume_that_appears_during_the_drain_stops_the_removal(harness, monkeypatch):
-    remove_machines = stage.remove_machines
+    remove_machines = removal.remove_machines
     with harness.site(LEDGER._replace(preparation=(operations.MOVE,))) as site:
 
         def create_volume_first(*arguments, **options):
             site.cluster.act("create_late_volume")
             return remove_machines(*arguments, **options)
 
-        monkeypatch.setattr(stage, "remove_machines", create_volume_first)
+        monkeypatch.setattr(removal, "remove_machines", create_volume_first)
         code, output = run_with_output(site, "remove w2 --yes")
         assert code == 4 and "shop/late" in output and not revocations.read(site.state), output
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import rollout, undo, unit
 
+from kubeforge.commands import installation
 from kubeforge.inventory import members
-from kubeforge.operations.membership import credentials
-from kubeforge.operations.upgrade import upgrade
-from kubeforge.stages.builtin_objects import drain
-from kubeforge.stages.pki import rotation
+from kubeforge.membership import credentials
+from kubeforge.pki import rotation
+from kubeforge.remote_state import revisions
+from kubeforge.rollout import upgrade
 from kubeforge.state import journal
-from kubeforge.state.remote import revisions
-from kubeforge.workflows import installation
+from kubeforge.workloads import drain
 
 
 def forget_the_member_first(patch):

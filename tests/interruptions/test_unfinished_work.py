@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from control_plane.api import meta
-from kubeforge.operations.upgrade import lasting_changes
+from kubeforge.rollout import lasting_changes
 from kubeforge.state import journal
 from tests.interruptions.machines import BAD_RELEASE
 from tests.interruptions.operations import OPERATIONS, Operation

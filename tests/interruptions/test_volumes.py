@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api import meta
 from control_plane.lib.volume_copies import messages, records
-from kubeforge.operations.membership import stage
+from kubeforge.membership import removal
 from tests.interruptions import operations, volumes, workloads
 from tests.interruptions.operations import OPERATIONS
 from tests.interruptions.sites import run_with_output
@@ -85,7 +85,7 @@ def test_commands_that_could_lose_a_volume_wait_for_its_transfer(harness):
 @pytest.mark.parametrize("moment", ["retire", "cordon"])
 def test_remove_moves_a_volume_that_is_created_meanwhile(harness, monkeypatch, moment):
     """A pod is scheduled to w2 during the moves, or just before the node is cordoned."""
-    owner, name = (volumes.Programs, "answer") if moment == "retire" else (stage, "remove_machines")
+    owner, name = (volumes.Programs, "answer") if moment == "retire" else (removal, "remove_machines")
     original = getattr(owner, name)
     with harness.site(MOVE) as site:
 

@@ -17,15 +17,14 @@ from pathlib import Path
 import yaml
 
 from control_plane.lib.tls import certificate_files
+from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.bundle import cpython, python_dependencies
-from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.converge import variables
-from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.software import stage as software
+from kubeforge.objects import builtin_objects
+from kubeforge.pki import issuing as pki
+from kubeforge.providers import interface, provisioning
+from kubeforge.software import selection as software
+from kubeforge.software.bundle import bundles as bundle
+from kubeforge.software.bundle import cpython, python_dependencies
 from kubeforge.state import local as state
 
 

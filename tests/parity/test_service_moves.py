@@ -14,13 +14,13 @@ import pytest
 from control_plane.api import address_reassignment, meta
 from control_plane.api.meta import Object
 from kubeforge import progress
-from kubeforge.operations.migration import interface, kinds, service_moves
+from kubeforge.migrations import interface, kinds, service_moves
 from kubeforge.state import local as states
 from tests.e2e.cluster import service
 from tests.parity.api_server import api_server
 from tests.parity.implementations import Implementation, running_process
 from tests.support.waiting import eventually
-from tests.unit.kubeforge.operations.migration.sites import load_inventory
+from tests.unit.kubeforge.migrations.sites import load_inventory
 
 KIND = kinds.KINDS["service_cidr"]
 OLD, NEW = "10.96.0.0/16,fd00:96::/112", "172.20.0.0/20,fd00:20::/112"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.local import apt_sources
+from kubeforge.software import apt_sources
 from scripts import fetch_clients, fetch_programs
 
 _ROOT = Path(__file__).parents[2]

@@ -9,7 +9,7 @@ import tarfile
 import zipfile
 from pathlib import Path
 
-from kubeforge.stages.bundle import cpython
+from kubeforge.software.bundle import cpython
 
 PLACEHOLDER = b"/build/" + b"placehold_" * 20
 

@@ -20,7 +20,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kubeforge.stages.provision.local import apt_sources, host, image, network, provider
+from kubeforge.providers.local import host, image, network, provider
+from kubeforge.software import apt_sources
 
 _ALLOW, _REJECT = "30000", "30001"
 """Rule priorities: after the local table, before the main one."""

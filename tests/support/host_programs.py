@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from kubeforge.stages.bundle import oci
+from kubeforge.software.bundle import oci
 
 
 def image_file(source: Path, path: str = "") -> oci.File:

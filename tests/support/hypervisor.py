@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.libvirt.virsh import Virsh
-from kubeforge.stages.provision.local import command, keys
+from kubeforge.providers.libvirt.virsh import Virsh
+from kubeforge.providers.local import command, keys
 from tests.e2e.cluster import eventually
 
 _PROGRAMS = ("libvirtd", "virsh", "qemu-system-x86_64", "qemu-img", "dnsmasq")

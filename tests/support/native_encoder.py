@@ -8,7 +8,7 @@ from pathlib import Path
 
 from control_plane.api import protobuf_native
 from kubeforge import resources
-from kubeforge.stages.bundle import cache, native_encoder
+from kubeforge.software.bundle import cache, native_encoder
 
 _ROOT = resources.PACKAGE.parent
 

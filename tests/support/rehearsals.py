@@ -15,8 +15,8 @@ from control_plane.api import meta, scheme
 from control_plane.apiserver.storage.proto import etcd_pb2
 from control_plane.lib import rehearsal_protocol as protocol
 from kubeforge.inventory import load, model
-from kubeforge.operations.rehearsal import configuration, runner, snapshot
-from kubeforge.stages.pki import encryption
+from kubeforge.pki import encryption
+from kubeforge.rehearsal import configuration, runner, snapshot
 from tests.component.conftest import Etcd, EtcdMember, make_pki
 from tests.parity import api_server
 from tests.parity.implementations import Implementation, running_process

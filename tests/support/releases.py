@@ -19,7 +19,7 @@ import threading
 from pathlib import Path
 
 from kubeforge.config import software
-from kubeforge.stages.bundle import cache
+from kubeforge.software.bundle import cache
 
 UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[2] / ".cache/upstream/bin")
 UPSTREAM_OLDER = Path(

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.bundle import cpython
+from kubeforge.software.bundle import cpython
 
 SCRIPT = Path(__file__).parents[2] / "install.sh"
 _PROGRAMS = (

@@ -13,8 +13,8 @@ import subprocess
 import yaml
 
 from kubeforge.config import software
-from kubeforge.stages.bundle import images
-from kubeforge.stages.provision.local import podman_containers
+from kubeforge.providers.local import podman_containers
+from kubeforge.software.bundle import images
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, run
 from tests.support import releases
 from tests.upstream import kubeadm_images

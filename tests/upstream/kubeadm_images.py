@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 
 from kubeforge.config import software
-from kubeforge.stages.bundle import cache, images, oci
-from kubeforge.stages.software import downloads
+from kubeforge.software import downloads
+from kubeforge.software.bundle import cache, images, oci
 from tests.support import host_programs, releases
 
 REPOSITORY = "localhost/upstream"

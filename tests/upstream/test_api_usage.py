@@ -12,9 +12,9 @@ import yaml
 from control_plane.lib.tls import certificates
 from kubeforge import api_session
 from kubeforge.config import software
-from kubeforge.operations.upgrade import api_clients_program, api_usage
-from kubeforge.stages.pki import kubeconfig
-from kubeforge.stages.software import api_history
+from kubeforge.pki import kubeconfig
+from kubeforge.rollout import api_clients_program, api_usage
+from kubeforge.software import api_history
 from tests.support import releases
 from tests.support.waiting import eventually
 from tests.upstream.loopback import loopback_cluster

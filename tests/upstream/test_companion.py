@@ -12,8 +12,8 @@ from control_plane.api import certificate_names
 from control_plane.api.node_storage import DRIVER
 from control_plane.lib.gateway import ingress
 from kubeforge import errors
-from kubeforge.operations import users
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.objects import builtin_objects
+from kubeforge.users import tokens
 from tests.e2e.cluster import kubectl_path
 from tests.parity.implementations import running_process
 from tests.ports import free_port
@@ -221,16 +221,16 @@ def test_user_gets_a_certificate_instead_of_a_token(cluster, tmp_path):
     now = datetime.datetime.now(datetime.UTC)
     arguments = (cluster.inventory, cluster.state, "ana", ("dev", "ops"), now + datetime.timedelta(hours=1))
     with pytest.raises(errors.UsageError) as rejected:
-        asyncio.run(users.issue_kubeconfig(*arguments))
+        asyncio.run(tokens.issue_kubeconfig(*arguments))
     assert "--certificate" in rejected.value.hint
-    (tmp_path / "ana.conf").write_text(asyncio.run(users.issue_certificate_kubeconfig(*arguments)))
+    (tmp_path / "ana.conf").write_text(asyncio.run(tokens.issue_certificate_kubeconfig(*arguments)))
     options = (f"--kubeconfig={tmp_path / 'ana.conf'}", f"--server={cluster.server.url}")
     identity = subprocess.check_output([kubectl_path(), *options, "auth", "whoami"], text=True, timeout=60)
     assert "ana" in identity and "[dev ops system:authenticated]" in identity
 
     async def revoke():
-        async with users.admin_session(cluster.inventory, cluster.state) as api:
-            return await users.revoke_credentials(api, "ana", now), await users.list_credentials(api, now)
+        async with tokens.admin_session(cluster.inventory, cluster.state) as api:
+            return await tokens.revoke_credentials(api, "ana", now), await tokens.list_credentials(api, now)
 
     count, (credential,) = asyncio.run(revoke())
     assert (count, credential.is_certificate) == (0, True)

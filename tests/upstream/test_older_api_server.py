@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api import scheme
 from control_plane.client import informer
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.objects import builtin_objects
 from tests.parity.implementations import running_process
 from tests.support import releases
 from tests.support.waiting import eventually

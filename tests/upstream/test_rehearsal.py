@@ -1,6 +1,6 @@
 """A rehearsal of the data that upstream's API server and controller manager wrote."""
 
-from kubeforge.operations.rehearsal import report
+from kubeforge.rehearsal import report
 from tests.parity import implementations
 from tests.support import rehearsals
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kubeforge.stages.bundle import images
+from kubeforge.software.bundle import images
 from tests.support.waiting import eventually
 
 _DEPLOYMENT = f"""

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge.stages.provision.local import image
+from kubeforge.providers.local import image
 
 RELEASE = "trixie"
 _CACHE = Path(__file__).parents[2] / ".cache/vm"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.providers.libvirt.virsh import Virsh
 from tests.support import hypervisor
 from tests.vm import machine
 

@@ -13,10 +13,9 @@ from pathlib import Path
 import yaml
 
 from kubeforge.inventory import load
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.libvirt import model
-from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.providers import interface, provisioning
+from kubeforge.providers.libvirt import model
+from kubeforge.providers.libvirt.virsh import Virsh
 from kubeforge.state import local as states
 from tests.e2e.cluster import CHEAP_LOGINS, Cluster, Object, eventually, kubeforge_command, run
 from tests.support import egress

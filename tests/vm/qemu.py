@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge.stages.provision.local import host, host_kernel, image, keys, network, provider
+from kubeforge.providers.local import host, host_kernel, image, keys, network, provider
 from tests.e2e.cluster import eventually, run
 from tests.support import egress
 from tests.vm.machine import SLOW

@@ -11,7 +11,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from kubeforge.stages.provision.local import apt_sources, image
+from kubeforge.providers.local import image
+from kubeforge.software import apt_sources
 from tests.e2e.cluster import REPOSITORY, kubectl_path, run
 from tests.vm import qemu
 from tests.vm.machine import SLOW
@@ -34,7 +35,7 @@ chroot . sh -ec '
 _FILL_CACHE = f"""
 import pathlib, tempfile
 from kubeforge.inventory import load
-from kubeforge.stages import admin_host
+from kubeforge.commands import admin_host
 from kubeforge.state import local
 with tempfile.TemporaryDirectory() as directory:
     state = local.ClusterState(pathlib.Path(directory))

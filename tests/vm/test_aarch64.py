@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kubeforge.stages.provision.local import command, image
+from kubeforge.providers.local import command, image
 from tests.e2e.cluster import Cluster, container, pod, service, web_deployment
 from tests.vm import machine, qemu
 from tests.vm.machine import NODE, SLOW

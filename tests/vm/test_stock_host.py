@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kubeforge.stages.provision.local import host_kernel
+from kubeforge.providers.local import host_kernel
 from tests.e2e.cluster import container, eventually, pod
 from tests.vm import qemu, stock_host
 from tests.vm.machine import SLOW

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from kubeforge.config.software import Versions
-from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.providers.libvirt.virsh import Virsh
 from tests.e2e.cluster import Cluster, Object, container, eventually, idle_pod, pod, service, web_deployment
 from tests.support import releases
 from tests.vm import machine

@@ -15,7 +15,7 @@ from pathlib import Path
 from kubeforge.config import software
 from tests.e2e.cluster import Object, eventually, run, workload
 from tests.support import host_programs
-from tests.unit.kubeforge.operations.images import made
+from tests.unit.kubeforge.images import made
 
 IMAGE, NODE_PORT, PVC = "localhost/test/postgres:1", 30432, "default/data-db-0"
 _START = """

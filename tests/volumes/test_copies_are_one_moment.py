@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from control_plane.lib.volume_copies import records
-from kubeforge.stages.provision.local import network
+from kubeforge.providers.local import network
 from kubeforge.state import encryption
 from tests.e2e.cluster import Cluster, Object, container, copy_inventory, eventually, workload
 from tests.support import minio

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.provision.local import network
+from kubeforge.providers.local import network
 from kubeforge.state import encryption
 from tests.e2e.cluster import Cluster, copy_inventory, eventually, kubeforge_command
 from tests.support import egress, minio, releases

@@ -92,7 +92,7 @@ class Feature(msgspec.Struct, frozen=True, kw_only=True):
     built-in objects, or after the add-ons if one of them replaces it. Those that stop `with_roles` are
     replaced by a migration or a switch of binaries, which has already proven the replacement.
 
-    `checks` show that it works for its users; `kubeforge.stages.verify.functions` describes them. If its
+    `checks` show that it works for its users; `kubeforge.health.functions` describes them. If its
     `health_depends_on_users`, such as on their log backend, a unit that runs but is unhealthy does not fail
     `up`, which warns instead.
     """

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from control_plane.apiserver.storage import loss_guard
-from kubeforge.stages.preflight import datastore_state
+from kubeforge.preflight import datastore_state
 from tests.support.waiting import eventually
 
 

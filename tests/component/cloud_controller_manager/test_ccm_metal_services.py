@@ -31,7 +31,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from kubeforge.stages.builtin_objects import manifests, metal_services
+from kubeforge.objects import manifests, metal_services
 
 _ROOT = Path(__file__).parents[3]
 _SECONDS = 60.0

@@ -17,7 +17,7 @@ import pytest
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.runtime import credential_providers, provider_config
 from kubeforge.config import cloud, schema
-from kubeforge.stages.converge import clouds
+from kubeforge.converge import clouds
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, AwsServer
 from tests.support import certs
 

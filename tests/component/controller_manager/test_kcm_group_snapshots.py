@@ -17,7 +17,7 @@ from control_plane.controller_manager.snapshot.group_rules import GROUP_CLASSES,
 from control_plane.controller_manager.snapshot.rules import GROUP_SNAPSHOTS
 from kubeforge import resources
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import manifests, snapshot_crds, stage
+from kubeforge.objects import builtin_objects, manifests, snapshot_crds
 from tests.component.controller_manager.manager import Cluster
 from tests.component.controller_manager.objects import DRIVER
 from tests.csi.group_snapshots import GroupController, Snapshotter
@@ -41,7 +41,7 @@ async def driver(cluster: Cluster) -> AsyncIterator[GroupController]:
     values = manifests.template_values(inventory, b"CA", "", "")
     for manifest in manifests.render(resources.path("templates/addons"), values):
         if manifest["kind"] == snapshot_crds.CRDS.kind and "snapshot" in manifest["spec"]["group"]:
-            await stage.apply_object(cluster.client, manifest)
+            await builtin_objects.apply_object(cluster.client, manifest)
     secret = {"metadata": {"name": "disks"}, "stringData": {"user": "me"}}
     await cluster.client.create(SECRETS, secret, "default")
     snapshot_class = {

@@ -7,12 +7,12 @@ import msgspec
 from control_plane.api import meta, node_storage, resources
 from kubeforge import api_session
 from kubeforge.dev import launch
+from kubeforge.effects import assessment
+from kubeforge.effects.model import Disruption, Effects
 from kubeforge.inventory import model as inventories
-from kubeforge.operations.effects import assessment
-from kubeforge.operations.effects.model import Disruption, Effects
 from kubeforge.state import local as states
 from tests.support.waiting import eventually
-from tests.unit.kubeforge.operations.migration.sites import load_inventory
+from tests.unit.kubeforge.migrations.sites import load_inventory
 
 FIRST, SECOND = "node-1", "node-2"
 HOSTNAME = "kubernetes.io/hostname"

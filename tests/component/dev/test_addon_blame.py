@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.api import resources
 from control_plane.client import config, rest
-from kubeforge.stages.addons import objects, waiting
+from kubeforge.addons import objects, waiting
 from tests.component.dev.conftest import Start
 from tests.support.waiting import eventually
 

@@ -18,7 +18,8 @@ from control_plane.api import errors as api_errors
 from control_plane.api import meta, resources
 from control_plane.dev.simulation import behaviour
 from kubeforge.dev import launch
-from kubeforge.stages.builtin_objects import drain, eviction, node_labeling, recovery, stage, workloads
+from kubeforge.objects import builtin_objects, node_labeling
+from kubeforge.workloads import controllers, drain, eviction, recovery
 from tests.component.dev.effects_site import HOSTNAME, Site, machine
 from tests.support.waiting import eventually
 
@@ -124,7 +125,7 @@ class Workload:
         return [pod for pod in pods if meta.labels_of(pod)["app"] == self.name]
 
     def ready(self, pods) -> int:
-        return sum(map(workloads.is_ready, self.among(pods)))
+        return sum(map(controllers.is_ready, self.among(pods)))
 
     def delete(self) -> None:
         self.site.call(
@@ -152,7 +153,7 @@ def apply(site: Site, change: str = "") -> bool:
                 inventory, site.state, NODES[:1], print, timeout=STALL_SECONDS, nodes_return=change == "drain"
             )
         else:
-            site.call(lambda api: stage._label_nodes(api, inventory, print))
+            site.call(lambda api: builtin_objects._label_nodes(api, inventory, print))
         return True
     return False
 
@@ -280,8 +281,8 @@ def test_prediction_matches_what_the_change_does(site: Site, evictions: list, se
         assert gone <= evicted & victims, f"{item.name} lost a pod unannounced, or without an eviction"
     for item in generated:
         for pod, pods in evictions:
-            stranded = sum(map(workloads.is_unschedulable, item.among(pods))) if change == "drain" else 0
-            if item.among([pod]) and workloads.is_ready(pod) and not stranded:
+            stranded = sum(map(controllers.is_unschedulable, item.among(pods))) if change == "drain" else 0
+            if item.among([pod]) and controllers.is_ready(pod) and not stranded:
                 assert item.ready(pods) >= item.ready_at_first, f"{item.name} lost a second replica"
 
 
@@ -318,7 +319,9 @@ def test_taint_that_a_pdb_holds_up_is_not_set_until_it_is_finished_or_undone(sit
     spec = {"maxUnavailable": 0, "selector": {"matchLabels": {"app": "web"}}}
     site.create(resources.POD_DISRUPTION_BUDGETS, "web", spec=spec)
     old = set(map(meta.uid_of, site.items()))
-    site.call(lambda api: stage._label_nodes(api, inventory_for(site, "taint"), print, evicts=False))
+    site.call(
+        lambda api: builtin_objects._label_nodes(api, inventory_for(site, "taint"), print, evicts=False)
+    )
     assert taints() == []
     assert not apply(site, "taint")
     assert taints() == [node_labeling.PENDING_TAINT] and set(map(meta.uid_of, site.items())) == old

@@ -2,7 +2,7 @@
 
 from control_plane.api import meta, resources
 from kubeforge.dev import launch
-from kubeforge.operations import failed_pods
+from kubeforge.status import failed_pods
 from tests.component.dev.effects_site import Site
 
 

@@ -17,23 +17,16 @@ from control_plane.client import rest
 from kubeforge import errors, progress
 from kubeforge.config import families
 from kubeforge.dev import launch
-from kubeforge.operations.migration import interface, kinds, service_moves
-from kubeforge.operations.service_ips import detour
-from kubeforge.stages.builtin_objects import (
-    admin_client,
-    applying,
-    eviction,
-    manifests,
-    pruning,
-    recovery,
-    workloads,
-)
+from kubeforge.migrations import interface, kinds, service_moves
+from kubeforge.objects import admin_client, applying, manifests, pruning
+from kubeforge.objects.service_ips import detour
 from kubeforge.state import local as states
+from kubeforge.workloads import controllers, eviction, recovery
 from tests.component.dev.conftest import admin_of
 from tests.e2e.cluster import service, workload
 from tests.support import short_periods
 from tests.support.waiting import eventually
-from tests.unit.kubeforge.operations.migration.sites import load_inventory
+from tests.unit.kubeforge.migrations.sites import load_inventory
 
 KIND = kinds.KINDS["service_cidr"]
 OLD, NEW = "10.96.0.0/12", "172.20.0.0/20"
@@ -552,7 +545,7 @@ def test_workload_whose_new_pods_are_rejected_loses_one_pod_in_all_runs(site: Si
 
 @pytest.mark.parametrize("ending", ["scale", "delete"])
 def test_workload_that_wants_fewer_pods_now_is_not_waited_for(site: Site, ending: str) -> None:
-    workload = workloads.workload_of(site.get("pods")["items"][0])
+    workload = controllers.workload_of(site.get("pods")["items"][0])
     site.call(lambda api: recovery.write_losses(api, [recovery.Loss(workload, 3)]))
     site.kubectl(ending, "deployment/web", *(["--replicas=1"] if ending == "scale" else []))
     eventually(lambda: ready_count(site) < 2, "fewer pods")

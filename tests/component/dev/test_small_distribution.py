@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.bundle import python_dependencies
+from kubeforge.software.bundle import python_dependencies
 
 ROOT = Path(__file__).parents[3]
 

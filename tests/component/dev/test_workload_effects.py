@@ -12,16 +12,17 @@ import pytest
 
 from control_plane.api import meta, node_storage, resources
 from kubeforge import api_session, errors, progress
+from kubeforge.addons import objects, server_side_apply
+from kubeforge.change.consent import Consent
+from kubeforge.commands import pipeline, workload_guard
+from kubeforge.commands.decisions import disruptions
 from kubeforge.config import kubelets, metal
 from kubeforge.dev import launch
+from kubeforge.effects import guard, report, scheduler_filters, snapshot, stranded_pods
+from kubeforge.effects.model import Disruption, Effects, Ref, Replacement
 from kubeforge.inventory import model as inventories
-from kubeforge.operations import scheduler_filters
-from kubeforge.operations.effects import changes, guard, report, snapshot, stranded_pods
-from kubeforge.operations.effects.model import Disruption, Effects, Ref, Replacement
-from kubeforge.stages.addons import objects, server_side_apply
-from kubeforge.stages.builtin_objects import eviction, node_labeling, recovery
-from kubeforge.workflows import pipeline, workload_guard
-from kubeforge.workflows.decisions.consent import Consent
+from kubeforge.objects import node_labeling
+from kubeforge.workloads import eviction, recovery
 from tests.component.dev.effects_site import FIRST, HOSTNAME, SECOND, Site, machine
 from tests.support.waiting import eventually
 
@@ -180,7 +181,7 @@ def test_addon_that_makes_a_stateful_set_delete_its_pvcs_loses_data(site: Site, 
         return site.call(lambda api: server_side_apply.apply(api, resources.STATEFUL_SETS, obj, **options))
 
     def lost(change):
-        changes.add_addons(disruption := Disruption(), [("db", change)])
+        disruptions.add_addons(disruption := Disruption(), [("db", change)])
         return [
             loss.owner.name for loss in site.effects(**msgspec.structs.asdict(disruption)).data if loss.blocks
         ]
@@ -199,7 +200,7 @@ def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(sit
     site.wait_for_ready(2)
     grown = site.inventory(machine(FIRST), machine(SECOND, "workers"))
     disruption = Disruption()
-    changes.add_pending_objects(disruption, grown, site.state, ())
+    disruptions.add_pending_objects(disruption, grown, site.state, ())
     assert disruption.changes_nodes and not disruption.notes
     effects = site.effects(grown, changes_nodes=True)
     assert outcomes(effects) == {"db": "at_risk"}
@@ -324,7 +325,7 @@ def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None
         ("Deployment", "robot"),
         ("ServiceAccount", "robot"),
     ]
-    changes.add_addons(
+    disruptions.add_addons(
         removal, [*(change("delete", *item) for item in deletions), change("update", "Deployment", "secret")]
     )
     effects = site.effects(site.inventory(), **msgspec.structs.asdict(removal))

@@ -19,7 +19,7 @@ import threading
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 from tests.component.controller_manager.manager import Manager
 from tests.component.gateway.answering import EchoPod
 from tests.component.live_apiserver import RunningServer

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import yaml
 
+from kubeforge.addons import reconciliation, sources
 from kubeforge.inventory import load, model
-from kubeforge.stages.addons import sources, stage
 from kubeforge.state import local as states
 
 _BINARIES = Path(__file__).parents[3] / ".cache/bin"
@@ -51,11 +51,13 @@ class InventoryDirectory:
 
     def up(self, *addons: dict[str, Any]) -> tuple[list[str], tuple[str, ...]]:
         """Returns what was changed and what is reported to the administrator."""
-        result = stage.run(self.read(*addons), self.state, lambda name, text: self.messages.append(text))
+        result = reconciliation.run(
+            self.read(*addons), self.state, lambda name, text: self.messages.append(text)
+        )
         return [f"{change.action} {change.key}" for change in result.changes], result.notes
 
     def plan(self, *addons: dict[str, Any]) -> dict[str, str]:
-        changes = stage.plan(self.read(*addons), self.state)
+        changes = reconciliation.plan(self.read(*addons), self.state)
         return {f"{name}: {change.action} {change.key}": change.diff for name, change in changes}
 
     def run(self, program: str, *arguments: str) -> str:

@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.api.resources import NODES
 from control_plane.client.rest import Client
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.objects import admin_client
 from kubeforge.state import local as states
 
 Answer = TypeVar("Answer")

@@ -14,11 +14,7 @@ import yaml
 
 from kubeforge import resources
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import (
-    admin_client,
-    manifests,
-    stage,
-)
+from kubeforge.objects import admin_client, builtin_objects, manifests
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 
@@ -52,10 +48,10 @@ class Cluster:
 
     def converge(self, settings: dict[str, Any], **worker: Any) -> dict[str, Any]:
         """Run `up`, check that `plan` predicted it and is empty afterwards, and return the plan."""
-        planned = stage.plan_changes(*self.admin_host(settings, **worker))
-        changes = stage.run(*self.admin_host(settings, **worker), "", lambda *_: None)
+        planned = builtin_objects.plan_changes(*self.admin_host(settings, **worker))
+        changes = builtin_objects.run(*self.admin_host(settings, **worker), "", lambda *_: None)
         assert {(one.action, one.name) for one in planned} == {(one.action, one.name) for one in changes}
-        assert stage.plan_changes(*self.admin_host(settings, **worker)) == ()
+        assert builtin_objects.plan_changes(*self.admin_host(settings, **worker)) == ()
         return {f"{change.action} {change.name}": change.patch for change in planned}
 
     def get(self, path: str) -> Any:

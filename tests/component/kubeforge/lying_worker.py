@@ -19,9 +19,8 @@ from cryptography.hazmat.primitives import serialization
 from kubeforge import api_session
 from kubeforge.cli import common
 from kubeforge.inventory import load, members
-from kubeforge.stages.bundle import cpython, release
-from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import issuing as pki
+from kubeforge.software.bundle import bundles, cpython, release
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from tests.component.kubeforge.mock_machines import MockMachines

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from control_plane.api.meta import Object
-from kubeforge.operations.migration import network_plugin_calico as calico
+from kubeforge.migrations import network_plugin_calico as calico
 
 CONTAINERS = [{"name": "main", "image": "example.org/main:1"}]
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from kubeforge import progress
 from kubeforge.inventory import model
-from kubeforge.operations.migration import interface
+from kubeforge.migrations import interface
 from kubeforge.state import local as states
 from tests.component import netns
 from tests.support.ssh_server import SshServer

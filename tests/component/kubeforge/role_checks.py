@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 import yaml
 
+from kubeforge.converge import ansible, variables
 from kubeforge.inventory import load, model
-from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import ansible, variables
+from kubeforge.software.bundle import bundles
 from kubeforge.state import local as states
 
 ROOT = Path(__file__).parents[3]

@@ -23,15 +23,15 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from control_plane.api import legacy_tokens
 from control_plane.lib.datastore_files import entries
 from kubeforge import api_session, errors, progress
+from kubeforge.backups import restore_preparation
 from kubeforge.cli import error_reporting, kubeconfig
+from kubeforge.commands import installation, pipeline
 from kubeforge.config import schema
 from kubeforge.inventory import connection, load, model
-from kubeforge.operations import cluster_status
-from kubeforge.operations.backup import restore_preparation
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import issuing as pki
+from kubeforge.remote_state import lock
 from kubeforge.state import local as states
-from kubeforge.state.remote import lock
-from kubeforge.workflows import installation, pipeline
+from kubeforge.status import cluster_status
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 NOW = datetime.datetime.now(datetime.UTC)

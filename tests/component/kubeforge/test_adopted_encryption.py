@@ -22,19 +22,18 @@ import yaml
 from control_plane.lib.datastore_files import entries, keys
 from control_plane.lib.s3 import bucket
 from kubeforge import resources
+from kubeforge.backups import check, datastore, key_checks, restore_preparation
 from kubeforge.cli import common, main
+from kubeforge.commands import pipeline
 from kubeforge.config import backups as backup_settings
+from kubeforge.converge import backups
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load
-from kubeforge.operations import credential_renewal
-from kubeforge.operations.backup import check, key_checks, restore_preparation
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages.converge import backups
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import facts
-from kubeforge.stages.preflight import stage as preflight
+from kubeforge.preflight import facts
+from kubeforge.preflight import inspection as preflight
+from kubeforge.remote_state import archive as shared_state
+from kubeforge.rotation import credential_renewal
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive as shared_state
-from kubeforge.workflows import pipeline
 from tests.component.conftest import Etcd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.support.ssh_server import SshServer

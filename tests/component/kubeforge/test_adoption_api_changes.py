@@ -8,9 +8,9 @@ import yaml
 
 from control_plane.api.resources import DAEMON_SETS
 from kubeforge import api_session, progress
+from kubeforge.adoption import api_changes
 from kubeforge.inventory import load
 from kubeforge.state import local as states
-from kubeforge.workflows.adoption import api_changes
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 _NAME = "kube-proxy"

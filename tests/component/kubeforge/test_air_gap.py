@@ -19,16 +19,24 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
+from kubeforge.addons import sources
+from kubeforge.air_gap import check, needs
 from kubeforge.cli import main
 from kubeforge.config import software
+from kubeforge.images import loading as image_stage
 from kubeforge.inventory import load
-from kubeforge.operations.images import stage as image_stage
-from kubeforge.stages.addons import sources
-from kubeforge.stages.base_tree import build, debian_archive
-from kubeforge.stages.base_tree import stage as base_tree
-from kubeforge.stages.bundle import air_gap, air_gap_file, cache, cpython, installer, oci, python_dependencies
+from kubeforge.software.base_tree import build, debian_archive
+from kubeforge.software.base_tree import locks as base_tree
+from kubeforge.software.bundle import (
+    air_gap,
+    air_gap_file,
+    cache,
+    cpython,
+    installer,
+    oci,
+    python_dependencies,
+)
 from kubeforge.state import local as states
-from kubeforge.workflows.air_gap import check, needs
 from tests.component.kubeforge.addon_site import program_directory
 from tests.support import conda_channel, registry, releases
 
@@ -136,7 +144,7 @@ def site(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(cpython, "pinned", lambda architecture: python)
     monkeypatch.setattr(cpython, "CHANNEL", str(tmp_path / "mirror-of-conda"))
     monkeypatch.setattr(installer, "collect", lambda *arguments: {})
-    monkeypatch.setattr("kubeforge.stages.bundle.native_encoder._build", lambda _, arch, path: path.touch())
+    monkeypatch.setattr("kubeforge.software.bundle.native_encoder._build", lambda _, arch, path: path.touch())
     with contextlib.closing(registry.Registry()) as images:
         site = Site(tmp_path, monkeypatch, capsys, images)
         site.add_program = program_directory(tmp_path, monkeypatch)
@@ -183,9 +191,11 @@ def test_file_replaces_the_chart_repository_the_registry_helm_and_the_archives(s
 def test_everything_that_is_missing_is_named_before_a_machine_is_reached(site, command, monkeypatch):
     site.save()
     site.disconnect()
-    monkeypatch.setattr("kubeforge.state.remote.stage.control_plane_machines", lambda *arguments: ())
-    monkeypatch.setattr("kubeforge.state.remote.stage.update_local_state", lambda *arguments: False)
-    monkeypatch.setattr("kubeforge.state.remote.stage.refresh_local_state", lambda *arguments, **options: ())
+    monkeypatch.setattr("kubeforge.remote_state.fetching.control_plane_machines", lambda *arguments: ())
+    monkeypatch.setattr("kubeforge.remote_state.fetching.update_local_state", lambda *arguments: False)
+    monkeypatch.setattr(
+        "kubeforge.remote_state.fetching.refresh_local_state", lambda *arguments, **options: ()
+    )
     site.settings["software"]["versions"] = {"etcd": "3.7.1"}
     site.settings["addons"] = [
         {"name": "a", "manifests": [{"url": "https://a.example/a.yaml", "sha256": "0" * 64}]},
@@ -260,7 +270,7 @@ def test_manifests_and_scheduler_plugin_come_from_the_file(site, monkeypatch):
     (site.directory / "plugin").mkdir()
     (site.directory / "plugin/pyproject.toml").touch()
     with monkeypatch.context() as patch:
-        patch.setattr("kubeforge.stages.addons.downloads._ask", lambda url: manifests)
+        patch.setattr("kubeforge.addons.downloads._ask", lambda url: manifests)
         patch.setattr(python_dependencies, "build_wheel", lambda _, output: (output / "a.whl").touch())
         assert "image       a.example/app:1" in site.save()
     site.disconnect()

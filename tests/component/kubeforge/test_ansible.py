@@ -17,9 +17,9 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.stages.converge import ansible, events, records
+from kubeforge.commands.plan import model
+from kubeforge.converge import ansible, events, records
 from kubeforge.state import local as states
-from kubeforge.workflows.plan import model
 
 
 @pytest.fixture
@@ -162,7 +162,7 @@ def test_ansible_and_its_children_die_with_a_killed_run(tmp_path: Path, state: s
     hang = {"name": "Hang", "ansible.builtin.shell": f"exec sleep 60 >{alive_pipe}"}
     program = (
         "import pathlib, sys; from kubeforge.state import local as state; "
-        "from kubeforge.stages.converge import ansible; "
+        "from kubeforge.converge import ansible; "
         "ansible.run(sys.argv[1], state.ClusterState(pathlib.Path(sys.argv[2])), 1, lambda event: None)"
     )
     arguments = [sys.executable, "-c", program, write_playbook(tmp_path, hang, hosts="m1"), str(state.root)]

@@ -12,8 +12,8 @@ import yaml
 from control_plane.apiserver.storage import sqlite_table
 from control_plane.lib.datastore_files import archive
 from kubeforge import errors
+from kubeforge.backups import evacuation
 from kubeforge.inventory import load
-from kubeforge.operations.backup import evacuation
 from kubeforge.state import local as states
 from tests.support.ssh_server import SshServer
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
-from kubeforge.stages.bundle import cache, images, python_dependencies
+from kubeforge.software.bundle import cache, images, python_dependencies
 
 _ELF_AARCH64 = (183).to_bytes(2, "little")
 

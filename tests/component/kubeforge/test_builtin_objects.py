@@ -12,16 +12,9 @@ import msgspec
 import pytest
 
 from kubeforge import errors, resources
-from kubeforge.operations.membership import credentials
-from kubeforge.stages.builtin_objects import (
-    admin_client,
-    creation_block,
-    dns_handover,
-    manifests,
-    pruning,
-    stage,
-)
-from kubeforge.stages.pki import bootstrap_tokens
+from kubeforge.membership import credentials
+from kubeforge.objects import admin_client, builtin_objects, creation_block, dns_handover, manifests, pruning
+from kubeforge.pki import bootstrap_tokens
 from kubeforge.state import local as states
 from tests.component.kubeforge.builtin_cluster import Cluster
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
@@ -78,8 +71,8 @@ def test_nvidia_class_follows_the_nodes_and_spares_that_of_an_operator(cluster: 
         settings = {"container_runtime": {"detect_nvidia": True}} if is_requested else {}
         inventory, state = cluster.admin_host(settings)
         inventory = msgspec.structs.replace(inventory, has_nvidia_runtime=is_found)
-        planned = stage.plan_changes(inventory, state)
-        applied = stage.run(inventory, state, "", lambda *_: None)
+        planned = builtin_objects.plan_changes(inventory, state)
+        applied = builtin_objects.run(inventory, state, "", lambda *_: None)
         assert {change.name for change in planned} == {change.name for change in applied}
         return [change.action for change in applied if change.name == "RuntimeClass nvidia"]
 
@@ -101,7 +94,7 @@ def test_second_up_writes_nothing(cluster: Cluster) -> None:
     settings = {"node_storage": {"enabled": True}, "monitoring": {"enabled": True}}
     inventory, state = cluster.admin_host(settings)
     states.write_atomic(state.machines_dir / "w1" / states.BOOTSTRAP_KUBECONFIG, "")
-    stage.run(inventory, state, "abcdef.0123456789abcdef", lambda *_: None)
+    builtin_objects.run(inventory, state, "abcdef.0123456789abcdef", lambda *_: None)
     before = int(revision())
     assert cluster.converge(settings) == {}
     for resource in manifests.RESOURCES.values():
@@ -140,8 +133,8 @@ def test_only_recorded_objects_are_pruned(cluster: Cluster) -> None:
 
     async def create() -> None:
         async with admin_client.client(cluster.admin_host({})[1]) as api:
-            await stage.apply_object(api, retired, manager="kubeforge-builtin")
-            await stage.apply_object(api, record)
+            await builtin_objects.apply_object(api, retired, manager="kubeforge-builtin")
+            await builtin_objects.apply_object(api, record)
 
     asyncio.run(create())
     assert cluster.admin.post(_MAPS, {"metadata": {"name": "copy", **metadata}}).status == 201
@@ -169,8 +162,10 @@ def test_objects_of_a_feature_stay_until_its_service_has_stopped(cluster: Cluste
     inventory, state = cluster.admin_host({})
     first, *others = inventory.machines
     machines = (msgspec.structs.replace(first, leaving_features=("metrics-server",)), *others)
-    stage.run(msgspec.structs.replace(inventory, machines=machines), state, "", lambda *_: None)
-    stage.apply(inventory, state, lambda *_: None, removes=False)  # as before the waves of an upgrade
+    builtin_objects.run(msgspec.structs.replace(inventory, machines=machines), state, "", lambda *_: None)
+    builtin_objects.apply(
+        inventory, state, lambda *_: None, removes=False
+    )  # as before the waves of an upgrade
     assert cluster.get(api_service)
     cluster.converge({})
     assert cluster.admin.get(api_service).status == 404
@@ -190,11 +185,11 @@ def test_coredns_serves_until_cluster_dns_has_taken_over(cluster: Cluster, monke
     uid = cluster.get(service)["metadata"]["uid"]
     publish("pods", "endpointslice-controller.k8s.io")
     own_dns = {"dns": {"provider": "kubeforge"}}
-    stage.apply_when_api_ready(*cluster.admin_host(own_dns), "", threading.Event())
+    builtin_objects.apply_when_api_ready(*cluster.admin_host(own_dns), "", threading.Event())
     assert cluster.get(service)["spec"]["selector"]
     monkeypatch.setattr(dns_handover, "SECONDS", 0)
     with pytest.raises(errors.VerifyError, match="cluster-dns"):
-        stage.run(*cluster.admin_host(own_dns), "", lambda *_: None)
+        builtin_objects.run(*cluster.admin_host(own_dns), "", lambda *_: None)
     assert cluster.get(_COREDNS) and cluster.get(service)["spec"]["selector"]
     publish("kube-dns-cp1", "cluster-dns.kubeforge.io")
     cluster.converge(own_dns)
@@ -275,7 +270,7 @@ def test_up_lifts_the_block_of_an_interrupted_down(cluster: Cluster) -> None:
             assert await creation_block.block_creation(api)
 
     asyncio.run(start_down())
-    stage.run(inventory, state, "", lambda *_: None)
+    builtin_objects.run(inventory, state, "", lambda *_: None)
     for resource in ("validatingadmissionpolicies", "validatingadmissionpolicybindings"):
         path = f"/apis/admissionregistration.k8s.io/v1/{resource}/{creation_block.NAME}"
         assert cluster.admin.get(path).status == 404
@@ -286,7 +281,7 @@ def test_upgrade_creates_each_nodes_token_and_deletes_those_of_an_aborted_run(cl
     states.write_atomic(state.machines_dir / "w1" / states.BOOTSTRAP_KUBECONFIG, "")
     secrets = ("aaaaaa.0123456789abcdef", "bbbbbb.0123456789abcdef")
     for secret in secrets:
-        stage.apply(inventory, state, lambda *_: None, secret)
+        builtin_objects.apply(inventory, state, lambda *_: None, secret)
     clients = [cluster.server.token(bootstrap_tokens.token_for_node(secret, "w1")) for secret in secrets]
     assert [client.get("/api").status for client in clients] == [401, 200]
     assert credentials.revoke(inventory, state, ["w1"]) == []

@@ -22,12 +22,8 @@ from control_plane.api.resources import (
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge import errors, waiting
-from kubeforge.stages.builtin_objects import (
-    cloud_cleanup,
-    creation_block,
-    disk_cleanup,
-    load_balancer_cleanup,
-)
+from kubeforge.destruction import cloud_cleanup, disk_cleanup, load_balancer_cleanup
+from kubeforge.objects import creation_block
 from kubeforge.state import local as states
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 

@@ -15,11 +15,11 @@ import msgspec
 import pytest
 
 from control_plane.services.cluster_autoscaler import messages
+from kubeforge.dashboard import cluster, server
 from kubeforge.dev import launch
 from kubeforge.inventory import load
-from kubeforge.operations.volumes import holdings, listing
 from kubeforge.state import local as states
-from kubeforge.workflows.dashboard import cluster, server
+from kubeforge.volumes import holdings, listing
 from tests.support import browser, volume_copies
 
 EVIL = "<img src=x onerror=\"document.title='taken'\"><script>document.title='taken'</script>"

@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubeforge.addons import dns_pods, report
+from kubeforge.commands.plan import preview as plan
 from kubeforge.config import network_plugins
 from kubeforge.dev import launch
-from kubeforge.operations import cluster_status
-from kubeforge.operations.migration import interface, schedule
-from kubeforge.stages.addons import dns_pods, report
-from kubeforge.stages.builtin_objects import admin_client, stage
+from kubeforge.migrations import interface, schedule
+from kubeforge.objects import admin_client, builtin_objects
 from kubeforge.state import identity
-from kubeforge.workflows.plan import stage as plan
+from kubeforge.status import cluster_status
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _BASE = {"node_storage": {"enabled": False}, "metrics_server": False}
@@ -72,9 +72,9 @@ def _up(site: InventoryDirectory, plugin: str, **settings: Any) -> list[str]:
     """Applies the built-in objects without waiting for nodes, and returns the changes to DNS."""
     site.settings = {**_BASE, "network": {"plugin": plugin}, **settings}
 
-    async def apply() -> list[stage.Change]:
+    async def apply() -> list[builtin_objects.Change]:
         async with admin_client.client(site.state) as api:
-            return await stage._apply_objects(api, site.inventory(), site.state, "", dry_run=False)
+            return await builtin_objects._apply_objects(api, site.inventory(), site.state, "", dry_run=False)
 
     return [f"{one.action} {one.name}" for one in asyncio.run(apply()) if one.addon == "cluster-dns"]
 
@@ -178,7 +178,7 @@ def test_cluster_that_changes_to_calico_gets_dns_pods_first(site: InventoryDirec
 
     async def apply(inventory: Any) -> None:
         async with admin_client.client(site.state) as api:
-            await stage._apply_objects(api, inventory, site.state, "", dry_run=False)
+            await builtin_objects._apply_objects(api, inventory, site.state, "", dry_run=False)
 
     asyncio.run(apply(schedule.with_old_values(wanted, changes)))
     assert _selector(site) is None

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
+from kubeforge.addons import downloads
 from kubeforge.config import addons
-from kubeforge.stages.addons import downloads
 from tests.component.conftest import Pki
 
 _CONTENT = b"kind: ConfigMap"

@@ -11,7 +11,8 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS, SERVICES
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge.stages.builtin_objects import drain, eviction, load_balancer_cleanup
+from kubeforge.destruction import load_balancer_cleanup
+from kubeforge.workloads import drain, eviction
 from tests.component.kubeforge.admin_host import operator  # noqa: F401  (fixture)
 from tests.component.kubeforge.two_nodes import api as api
 from tests.component.kubeforge.two_nodes import make_pod

@@ -16,9 +16,9 @@ import pytest
 
 from control_plane.api.resources import SECRETS, VALIDATING_ADMISSION_POLICIES
 from kubeforge import errors
+from kubeforge.addons import applied_records, helm_commands, release_lock, report
 from kubeforge.dev import launch
-from kubeforge.stages.addons import applied_records, helm_commands, release_lock, report
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 SHOP = {"name": "shop", "namespace": "default", "chart": {"name": "./chart"}}

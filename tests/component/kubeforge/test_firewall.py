@@ -13,15 +13,15 @@ import pytest
 import yaml
 
 from kubeforge import progress
+from kubeforge.commands import preparation
+from kubeforge.commands.context import Context, Outcome
+from kubeforge.commands.plan import preview as plan
 from kubeforge.config import network_plugins
+from kubeforge.converge import firewall
 from kubeforge.inventory import load
-from kubeforge.stages.converge import firewall
-from kubeforge.stages.preflight import facts
-from kubeforge.stages.preflight import stage as preflight
+from kubeforge.preflight import facts
+from kubeforge.preflight import inspection as preflight
 from kubeforge.state import local as states
-from kubeforge.workflows import preparation
-from kubeforge.workflows.context import Context, Outcome
-from kubeforge.workflows.plan import stage as plan
 from tests.component.kubeforge.firewall_machines import (
     ELSEWHERE,
     METADATA,

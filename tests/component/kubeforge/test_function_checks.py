@@ -24,11 +24,10 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 from control_plane.api.resources import NAMESPACES
 from kubeforge import api_session, resources
 from kubeforge.config import schema
+from kubeforge.health import functions, machine_paths, service_addresses, service_health
 from kubeforge.inventory import load
-from kubeforge.operations import service_health
-from kubeforge.operations.upgrade import probes
-from kubeforge.stages.pki import encryption
-from kubeforge.stages.verify import functions, machine_paths, service_addresses
+from kubeforge.pki import encryption
+from kubeforge.rollout import probes
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.support.waiting import eventually

@@ -1,6 +1,6 @@
 """Preflight's script reads what the real `ip` prints, in a network namespace."""
 
-from kubeforge.stages.preflight import host_network
+from kubeforge.preflight import host_network
 from tests.component.netns import Namespaces
 
 

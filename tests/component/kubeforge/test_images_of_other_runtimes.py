@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 from kubeforge.cli import main
-from kubeforge.operations.images import cri
+from kubeforge.images import cri
 from tests.support.ssh_server import SshServer
 from tests.support.waiting import eventually
-from tests.unit.kubeforge.operations.images import made
+from tests.unit.kubeforge.images import made
 
 _CONFIGURATION = """version = 2
 [plugins."io.containerd.internal.v1.opt"]

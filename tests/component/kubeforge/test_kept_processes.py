@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.converge import programs
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
-from kubeforge.stages.converge import programs
 from tests import sshd
 from tests.support.waiting import eventually
 

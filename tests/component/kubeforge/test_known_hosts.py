@@ -6,12 +6,12 @@ import subprocess
 import pytest
 
 from kubeforge import errors
+from kubeforge.converge import ansible
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load
+from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
-from kubeforge.stages.converge import ansible
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from tests import sshd
 

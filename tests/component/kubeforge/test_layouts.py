@@ -8,12 +8,12 @@ import pytest
 import yaml
 
 from kubeforge.inventory import load
-from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import checks, facts
+from kubeforge.pki import issuing as pki
+from kubeforge.preflight import checks, facts
 from kubeforge.state import local as states
 from tests.component.kubeforge import role_checks as roles
 from tests.support import layouts
-from tests.unit.kubeforge.stages.preflight.machine_facts import FIT
+from tests.unit.kubeforge.preflight.machine_facts import FIT
 
 pytestmark = pytest.mark.parametrize("name", layouts.LAYOUTS)
 

@@ -11,7 +11,7 @@ import pytest
 
 from kubeforge import resources
 from kubeforge.inventory import load, model
-from kubeforge.operations.upgrade import leadership
+from kubeforge.rollout import leadership
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer

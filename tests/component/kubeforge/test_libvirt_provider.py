@@ -16,10 +16,9 @@ import pytest
 import yaml
 
 from kubeforge.inventory import load
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.libvirt import boot
-from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.providers import interface, provisioning
+from kubeforge.providers.libvirt import boot
+from kubeforge.providers.libvirt.virsh import Virsh
 from kubeforge.state import local as states
 from tests.e2e.cluster import kubeforge_command, run
 from tests.support import hypervisor

@@ -9,9 +9,9 @@ import signal
 import pytest
 
 from kubeforge import errors
+from kubeforge.remote_state import exchange, session
 from kubeforge.ssh import masters
 from kubeforge.state import local as states
-from kubeforge.state.remote import exchange, session
 from tests import sshd
 
 pytestmark = [

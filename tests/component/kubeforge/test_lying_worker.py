@@ -17,15 +17,15 @@ from control_plane.api import node_credentials
 from control_plane.api.errors import StatusError
 from control_plane.api.resources import CONFIG_MAPS, NODES
 from kubeforge import api_session, errors, progress
+from kubeforge.change.consent import Consent
 from kubeforge.cli import main
+from kubeforge.commands import migration, pipeline
+from kubeforge.converge import ansible
 from kubeforge.inventory import members
-from kubeforge.operations import cluster_status
-from kubeforge.operations.membership import stage as membership
-from kubeforge.operations.upgrade import canary, function_gate, probes, rollback, rollout
-from kubeforge.stages.converge import ansible
+from kubeforge.membership import removal as membership
+from kubeforge.rollout import canary, function_gate, probes, rollback, rollout
 from kubeforge.state import identity
-from kubeforge.workflows import migration, pipeline
-from kubeforge.workflows.decisions.consent import Consent
+from kubeforge.status import cluster_status
 from tests.component.apiserver.running_server import Launcher
 from tests.component.kubeforge import lying_worker
 from tests.component.kubeforge.lying_worker import ADDRESSES, LIAR

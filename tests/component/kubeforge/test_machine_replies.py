@@ -7,10 +7,10 @@ import json
 import pytest
 
 from kubeforge import errors, resources
+from kubeforge.converge import ansible, programs
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load
-from kubeforge.stages.converge import ansible, programs
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import issuing as pki
 from kubeforge.state import local as states
 from tests.component.kubeforge.mock_machines import MockMachines
 

@@ -21,7 +21,7 @@ import yaml
 from kubeforge import errors
 from kubeforge.dev.check import run
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects.gateway_api import crds
+from kubeforge.objects.gateway_api import crds
 
 ROOT = Path(__file__).parents[3]
 _FENCED = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.DOTALL | re.MULTILINE)

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import sys
 
-from kubeforge.stages.preflight import facts
+from kubeforge.preflight import facts
 
 NETWORK = """
 mount -t sysfs sysfs /sys

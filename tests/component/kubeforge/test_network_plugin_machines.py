@@ -13,9 +13,9 @@ import yaml
 
 from kubeforge import errors, resources
 from kubeforge.inventory import load
-from kubeforge.operations.migration import interface
-from kubeforge.operations.migration import network_plugin_addresses as addresses
-from kubeforge.operations.migration import network_plugin_machines as machines
+from kubeforge.migrations import interface
+from kubeforge.migrations import network_plugin_addresses as addresses
+from kubeforge.migrations import network_plugin_machines as machines
 from kubeforge.state import local as states
 from tests.component.kubeforge import plugin_nodes
 from tests.component.kubeforge.plugin_nodes import Nodes, source_seen_by

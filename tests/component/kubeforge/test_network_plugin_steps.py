@@ -15,17 +15,17 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import DAEMON_SETS, DEPLOYMENTS, NAMESPACES, NETWORK_POLICIES, NODES, PODS
 from kubeforge import errors, progress
+from kubeforge.addons import applied_records, reconciliation, sources
 from kubeforge.dev import launch
+from kubeforge.health import verify
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
-from kubeforge.operations.migration import interface, network_plugin, node_by_node, schedule
-from kubeforge.operations.migration import network_plugin_addons as addons
-from kubeforge.operations.migration import network_plugin_addresses as addresses
-from kubeforge.operations.migration import network_plugin_calico as calico
-from kubeforge.operations.migration import network_plugin_machines as machines
-from kubeforge.operations.migration.record import Record
-from kubeforge.stages.addons import applied_records, sources, stage
-from kubeforge.stages.verify import stage as verify
+from kubeforge.migrations import interface, network_plugin, node_by_node, schedule
+from kubeforge.migrations import network_plugin_addons as addons
+from kubeforge.migrations import network_plugin_addresses as addresses
+from kubeforge.migrations import network_plugin_calico as calico
+from kubeforge.migrations import network_plugin_machines as machines
+from kubeforge.migrations.record import Record
 from tests.component.kubeforge import plugin_manifests, plugin_nodes
 from tests.component.kubeforge.addon_site import InventoryDirectory
 from tests.support.waiting import eventually
@@ -81,7 +81,7 @@ class Site(InventoryDirectory):
 
     def apply_addons(self, inventory: model.Inventory) -> None:
         kept = network_features.plugin_addons_in_use(inventory)
-        stage.run(sources.read(inventory), self.state, lambda *_: None, kept)
+        reconciliation.run(sources.read(inventory), self.state, lambda *_: None, kept)
 
     def run_steps(self, wanted: model.Inventory, steps: list[schedule.ScheduledStep]) -> None:
         """Like `up`, with the add-ons as its only stage."""
@@ -172,7 +172,7 @@ def test_round_trip_through_all_plugins_leaves_nothing_behind(site: Site) -> Non
     assert site.agents() == {first: ["calico"], second: ["calico"]}
     assert site.items(calico.AFFINITIES) == site.items(calico.RESERVATIONS) == []
     assert site.items(calico.FELIX)[0]["spec"] == {}
-    assert stage.plan(sources.read(site.wanted("calico")), site.state) == []
+    assert reconciliation.plan(sources.read(site.wanted("calico")), site.state) == []
 
     _leave_traces(site, "projectcalico.org/IPv4Address", "CalicoIsDown")
     site.change("calico", "kubeforge")

@@ -7,7 +7,7 @@ import yaml
 
 from control_plane.lib.gateway import ingress_classes
 from kubeforge import api_session
-from kubeforge.operations.protections import survey
+from kubeforge.protections import survey
 from tests.component.apiserver.running_server import Launcher
 from tests.component.kubeforge.builtin_cluster import Cluster
 from tests.support import gateways

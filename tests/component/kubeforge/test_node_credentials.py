@@ -14,14 +14,14 @@ import yaml
 
 from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
+from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import load, members
 from kubeforge.inventory.features import table as features
-from kubeforge.operations.destruction import machines as destruction
-from kubeforge.operations.membership import credentials
-from kubeforge.operations.membership import stage as membership
-from kubeforge.stages.builtin_objects import admin_client, revocation_record
-from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import facts, kubelet_certificates
+from kubeforge.membership import credentials
+from kubeforge.membership import removal as membership
+from kubeforge.objects import admin_client, revocation_record
+from kubeforge.pki import issuing as pki
+from kubeforge.preflight import facts, kubelet_certificates
 from kubeforge.state import local as states
 from kubeforge.state import revocations
 from tests.component.apiserver.running_server import Client, Launcher

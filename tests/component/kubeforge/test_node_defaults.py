@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.stages.preflight import facts, moved_data
-from kubeforge.workflows.decisions import consent, node_defaults
+from kubeforge.change import consent
+from kubeforge.commands.decisions import node_defaults
+from kubeforge.preflight import facts, moved_data
 from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from kubeforge import __version__
+from kubeforge.addons import helm_commands, offline, sources
 from kubeforge.dev import launch
-from kubeforge.stages.addons import helm_commands, offline, sources
-from kubeforge.stages.bundle import air_gap, air_gap_file, installer
+from kubeforge.software.bundle import air_gap, air_gap_file, installer
 from tests.component.apiserver.running_server import Authority
 from tests.component.kubeforge.addon_site import InventoryDirectory, helm_releases, program_directory
 from tests.support.registry import Registry

@@ -35,11 +35,11 @@ from control_plane.dev.simulation import nodes as simulated_nodes
 from kubeforge import errors, progress
 from kubeforge.dev import launch
 from kubeforge.inventory import load
-from kubeforge.operations.migration import interface, node_by_node, pod_cidr, pod_cidr_nodes, pod_cidr_ranges
-from kubeforge.operations.migration import pod_cidr_calico as calico
-from kubeforge.operations.upgrade import draining
-from kubeforge.stages.builtin_objects import eviction
+from kubeforge.migrations import interface, node_by_node, pod_cidr, pod_cidr_nodes, pod_cidr_ranges
+from kubeforge.migrations import pod_cidr_calico as calico
+from kubeforge.rollout import draining
 from kubeforge.state import local as states
+from kubeforge.workloads import eviction
 from tests.support.waiting import eventually
 from tests.unit.kubeforge.inventories import write
 

@@ -15,15 +15,14 @@ import pytest
 import yaml
 from ansible_collections.kubeforge.machine.plugins.remote import datastore as datastore_program
 
+from kubeforge.backups import datastore, restore_preparation
 from kubeforge.inventory import load, members
-from kubeforge.operations.backup import restore_preparation
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.builtin_objects import stale_nodes
-from kubeforge.stages.pki import stage as pki
+from kubeforge.objects import builtin_objects
+from kubeforge.pki import issuing as pki
+from kubeforge.remote_state import archive, revisions
 from kubeforge.state import encryption, identity
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive, revisions
+from kubeforge.workloads import stale_nodes
 from tests.component.apiserver.running_server import Launcher
 from tests.component.kubeforge.previous_release import PreviousRelease
 from tests.e2e.released import LAST_WITH_SHARED_PROXY, RELEASED
@@ -39,9 +38,9 @@ directory, now = pathlib.Path(sys.argv[1]), datetime.datetime.now(datetime.UTC)
 inventory, state = load.load(directory / "inventory.yml"), local.ClusterState(directory / "state")
 """
 _CREATE_STATE = """
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import stage as pki
 from kubeforge.state import encryption, identity
-from kubeforge.state.remote import archive, revisions
+from kubeforge.remote_state import archive, revisions
 state.create_directory()
 identity.ensure_cluster_identity(state, inventory.settings.name, now)
 pki.run(inventory, state, now, joining=frozenset())
@@ -54,8 +53,8 @@ revisions.write(state, revisions.LastSync(revision, revision.digest))
 """
 _APPLY_AND_BACK_UP = """
 from ansible_collections.kubeforge.machine.plugins.remote import datastore
-from kubeforge.operations.backup import stage as backup
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.backups import stage as backup
+from kubeforge.objects import stage as builtin_objects
 assert builtin_objects.apply(inventory, state, lambda *_: None)
 datastore.run({"operation": "save", "store": "sqlite", "data": sys.argv[2], "file": sys.argv[3]}, False)
 backup._write_archive(inventory, state, pathlib.Path(sys.argv[3]), directory / "backup.tar", "the backup")
@@ -158,8 +157,8 @@ def test_older_release_opens_the_state_again_after_an_upgrade(old, tmp_path):
     (tmp_path / "archive").write_bytes(archive.pack_archive(archive.read_files(state, sealed=False), ""))
     shutil.copy(old.directory / "inventory.yml", tmp_path)
     script = """
-from kubeforge.stages.pki import stage as pki
-from kubeforge.state.remote import archive
+from kubeforge.pki import stage as pki
+from kubeforge.remote_state import archive
 pki.run(inventory, state, now, joining=frozenset())
 files = archive.unpack_archive((directory / "archive").read_bytes(), "")
 print(*members.read(state), archive.content_digest(files))

@@ -16,7 +16,7 @@ import yaml
 
 from control_plane.node.kubelet.cri import client
 from kubeforge.config import registries
-from kubeforge.stages.bundle import cache, images, python_dependencies
+from kubeforge.software.bundle import cache, images, python_dependencies
 from tests.component.apiserver.running_server import Authority
 from tests.support.registry import Registry
 from tests.support.waiting import eventually

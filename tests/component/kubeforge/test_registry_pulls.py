@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from kubeforge.config.registries import RegistrySettings
-from kubeforge.operations.images import archives, layout, registry
+from kubeforge.images import archives, layout, registry
 
 _LOGIN = "Basic " + base64.b64encode(b"ci:secret").decode()
 

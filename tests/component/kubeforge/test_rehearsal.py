@@ -19,12 +19,12 @@ import yaml
 from control_plane.apiserver.registry import manifests
 from control_plane.apiserver.storage import sqlite_table
 from kubeforge import errors
+from kubeforge.adoption import machines
 from kubeforge.cli import adopt, plan
+from kubeforge.commands.plan import model as plan_model
 from kubeforge.inventory import model
-from kubeforge.operations.rehearsal import configuration, report, runner, snapshot
+from kubeforge.rehearsal import configuration, report, runner, snapshot
 from kubeforge.state import local as states
-from kubeforge.workflows.adoption import machines
-from kubeforge.workflows.plan import model as plan_model
 from tests.parity import implementations
 from tests.support import rehearsals
 from tests.support.rehearsals import findings_by_object

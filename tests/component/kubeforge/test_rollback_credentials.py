@@ -15,11 +15,11 @@ from control_plane.controller_manager.service import certificate_rbac
 from control_plane.lib.tls import certificate_files
 from kubeforge import errors
 from kubeforge.inventory import load
-from kubeforge.operations.membership import credentials
-from kubeforge.operations.upgrade import older_credentials, rollback
-from kubeforge.operations.upgrade.waves import Wave
+from kubeforge.membership import credentials
+from kubeforge.pki import issuing as pki
+from kubeforge.rollout import older_credentials, rollback
+from kubeforge.rollout.waves import Wave
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.pki import stage as pki
 from kubeforge.state import local as states
 from kubeforge.state import revocations
 from tests.component.apiserver.running_server import Client, Launcher

@@ -13,10 +13,10 @@ import pytest
 
 from control_plane.api.resources import NODES, PODS, SERVICE_ACCOUNTS
 from kubeforge import api_session, errors
+from kubeforge.health import service_health
 from kubeforge.inventory import load, model
-from kubeforge.operations import service_health
-from kubeforge.operations.upgrade import canary, draining, function_gate, probes, rollout
-from kubeforge.operations.upgrade.waves import Wave
+from kubeforge.rollout import canary, draining, function_gate, probes, rollout
+from kubeforge.rollout.waves import Wave
 from kubeforge.state import journal
 from tests.component.kubeforge.admin_host import AdminHost
 from tests.component.kubeforge.admin_host import operator as operator

@@ -18,8 +18,8 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from control_plane.lib.tls import certificates
 from kubeforge import resources
-from kubeforge.operations import service_health
-from kubeforge.stages.pki import kubeconfig
+from kubeforge.health import service_health
+from kubeforge.pki import kubeconfig
 from tests.component import netns
 from tests.component.apiserver.running_server import Launcher
 from tests.component.conftest import Etcd, EtcdMember, Pki

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from kubeforge.config import schema
-from kubeforge.operations.upgrade import probes
-from kubeforge.stages.bundle import oci
+from kubeforge.rollout import probes
+from kubeforge.software.bundle import oci
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.ports import free_port
 from tests.support import image_recipes

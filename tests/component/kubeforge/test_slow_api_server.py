@@ -5,7 +5,7 @@ import asyncio
 from aiohttp import test_utils, web
 
 from control_plane.client import config, rest
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.objects import admin_client
 
 
 async def test_up_waits_for_slow_apiserver_readyz_response(monkeypatch):

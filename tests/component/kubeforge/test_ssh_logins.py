@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.converge import ansible, variables
+from kubeforge.images import nodes
 from kubeforge.inventory import load
-from kubeforge.operations.images import nodes
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
-from kubeforge.stages.converge import ansible, variables
 from kubeforge.state import local as states
 from tests import sshd
 from tests.support.ssh_server import SshServer

@@ -10,11 +10,11 @@ import pytest
 
 from kubeforge import api_session
 from kubeforge.inventory import load, members
-from kubeforge.stages.builtin_objects import drain, stale_nodes
-from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.pki import stage as pki
+from kubeforge.objects import builtin_objects
+from kubeforge.pki import issuing as pki
+from kubeforge.remote_state import archive, exchange, revisions
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive, exchange, revisions
+from kubeforge.workloads import drain, stale_nodes
 from tests.component.apiserver.running_server import Launcher
 from tests.unit.kubeforge import inventories
 

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.stages.converge import ansible, events
+from kubeforge.converge import ansible, events
 from kubeforge.state import local as states
 from tests import sshd
 

@@ -18,15 +18,16 @@ from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS, SEC
 from control_plane.client.rest import Client
 from kubeforge import api_session, progress
 from kubeforge.config import families
+from kubeforge.dashboard import rows
 from kubeforge.inventory import members
-from kubeforge.operations import credential_renewal
-from kubeforge.operations.migration import node_by_node, pod_cidr_calico, service_moves
-from kubeforge.stages.builtin_objects import drain, eviction, node_labeling, restore_leftovers
+from kubeforge.migrations import node_by_node, pod_cidr_calico, service_moves
+from kubeforge.objects import node_labeling, restore_leftovers
+from kubeforge.rotation import credential_renewal
 from kubeforge.state import local as states
-from kubeforge.workflows.dashboard import rows
+from kubeforge.workloads import drain, eviction
 from tests.component.kubeforge.two_nodes import api, make_pod  # noqa: F401  (fixture)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
-from tests.unit.kubeforge.operations.migration.sites import load_inventory
+from tests.unit.kubeforge.migrations.sites import load_inventory
 
 MIRROR = "kubernetes.io/config.mirror"
 

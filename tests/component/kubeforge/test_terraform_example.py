@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from kubeforge.inventory import connection, load, members
-from kubeforge.operations.membership import removal_plan
+from kubeforge.membership import removal_plan
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
 from tests import sshd

@@ -15,10 +15,10 @@ import yaml
 
 from control_plane.api.resources import SECRETS
 from kubeforge import errors
+from kubeforge.addons import applied_records as notes
+from kubeforge.addons import report, webhook_cleanup
 from kubeforge.dev import launch
-from kubeforge.stages.addons import applied_records as notes
-from kubeforge.stages.addons import report, webhook_cleanup
-from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _THINGS = """

@@ -13,9 +13,8 @@ from control_plane.api.resources import CSI_NODES, DAEMON_SETS, DEPLOYMENTS, POD
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge import errors
+from kubeforge.health import csi_driver, verify
 from kubeforge.inventory import load
-from kubeforge.stages.verify import csi_driver
-from kubeforge.stages.verify import stage as verify
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 SYSTEM = "kube-system"

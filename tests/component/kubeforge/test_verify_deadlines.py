@@ -10,7 +10,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, NAMESPACES, PODS, SERVICE_ACCOUNTS
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge.stages.verify import stage as verify
+from kubeforge.health import verify
 from tests.component.kubeforge.admin_host import AdminHost, operator  # noqa: F401  (fixtures)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 

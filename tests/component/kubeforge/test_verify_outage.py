@@ -13,9 +13,8 @@ from control_plane.api.errors import StatusError
 from control_plane.client import rest
 from control_plane.client.config import ClientConfig
 from kubeforge import api_session, errors
+from kubeforge.health import machine_paths, verify
 from kubeforge.inventory import load
-from kubeforge.stages.verify import machine_paths
-from kubeforge.stages.verify import stage as verify
 from tests.component.kubeforge.admin_host import operator  # noqa: F401  (fixtures)
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.unit.kubeforge.inventories import write

@@ -10,7 +10,7 @@ import pytest
 from control_plane.api import node_storage
 from control_plane.client import rest
 from kubeforge import api_session, errors
-from kubeforge.stages.verify import local_volume, machine_paths
+from kubeforge.health import local_volume, machine_paths
 from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
 

@@ -14,7 +14,7 @@ from control_plane.client import config, rest
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.workflows.watch.autoscaler_client import Autoscaler
+from kubeforge.watch.autoscaler_client import Autoscaler
 from tests.support.waiting import eventually
 
 Answer = TypeVar("Answer")

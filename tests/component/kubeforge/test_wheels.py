@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors, resources
-from kubeforge.stages.bundle import python_dependencies, wheel
-from kubeforge.stages.preflight import checks
+from kubeforge.preflight import checks
+from kubeforge.software.bundle import python_dependencies, wheel
 
 LOCK = resources.path("requirements/node.txt")
 EXTRAS = ("tracing", "node-aws", "node-azure", "node-gcp")

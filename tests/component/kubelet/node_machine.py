@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from kubeforge.stages.bundle import cache, images, python_dependencies
+from kubeforge.software.bundle import cache, images, python_dependencies
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 from tests.support import short_periods

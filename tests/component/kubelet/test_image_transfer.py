@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.images import archives, listing, nodes, push, save
 from kubeforge.inventory import model
-from kubeforge.operations.images import archives, listing, nodes, push, save
-from kubeforge.stages.bundle import images as own
+from kubeforge.software.bundle import images as own
 from kubeforge.state import local as states
 from tests.component.kubelet.node_machine import Containerd
 from tests.support.ssh_server import SshServer
 from tests.support.waiting import eventually
-from tests.unit.kubeforge.operations.images import made
+from tests.unit.kubeforge.images import made
 
 MachineAndState = tuple[model.Machine, states.ClusterState]
 

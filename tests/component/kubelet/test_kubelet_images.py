@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.stages.bundle import cache, images, python_dependencies
+from kubeforge.software.bundle import cache, images, python_dependencies
 from tests.component.kubelet.node_machine import Containerd, Node
 from tests.component.kubelet.pods import SLEEP, container_statuses
 from tests.support.registry import Registry

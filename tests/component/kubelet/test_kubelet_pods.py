@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from control_plane.node.kubelet import machine
-from kubeforge.stages.bundle import images
+from kubeforge.software.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP, container_statuses, shell
 from tests.component.monitoring.scraping import Scrape

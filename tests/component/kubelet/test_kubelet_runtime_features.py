@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.bundle import images
+from kubeforge.software.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP
 from tests.support.waiting import eventually

@@ -11,7 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kubeforge.stages.bundle.images import BUSYBOX
+from kubeforge.software.bundle.images import BUSYBOX
 from tests import ports
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.pods import SLEEP

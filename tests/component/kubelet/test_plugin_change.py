@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from kubeforge import resources
-from kubeforge.stages.bundle import images
+from kubeforge.software.bundle import images
 from tests.component.kubelet.node_machine import Containerd, Node, is_ready
 from tests.component.kubelet.pods import SLEEP
 

@@ -18,7 +18,7 @@ from control_plane.node.network import wireguard
 from kubeforge import resources
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import manifests, stage
+from kubeforge.objects import builtin_objects, manifests
 
 ROOT = Path(__file__).parents[3]
 TRIES = 400
@@ -56,7 +56,7 @@ async def test_network_service_can_publish_only_its_own_node_key(launcher: Any) 
             objects = encryption_addon_objects()
             assert len(objects) == 4
             for obj in objects:
-                await stage.apply_object(admin, obj)
+                await builtin_objects.apply_object(admin, obj)
             for _ in range(TRIES):
                 if "may only publish its own node's key" in await node_patch_rejection(
                     client, "n2", {"annotations": {"try": "x"}}

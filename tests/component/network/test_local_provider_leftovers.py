@@ -2,8 +2,8 @@
 
 import os
 
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import command, network, provider
+from kubeforge.providers import interface
+from kubeforge.providers.local import command, network, provider
 
 
 def test_destroy_removes_leftover_namespaces_of_its_own_cluster_only(tmp_path, monkeypatch):

@@ -22,7 +22,7 @@ from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage import provisioning_rules
 from kubeforge import resources
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import manifests, stage
+from kubeforge.objects import builtin_objects, manifests
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 from tests.support import unit_sandbox
@@ -53,7 +53,7 @@ class StorageNode:
 
     async def install(self, client: Client) -> None:
         for obj in node_storage_objects():
-            await stage.apply_object(client, obj)
+            await builtin_objects.apply_object(client, obj)
         await client.create(NODES, {"metadata": {"name": NODE, "labels": {NODE_LABEL: NODE}}})
         retained = {
             "metadata": {"name": "retained"},

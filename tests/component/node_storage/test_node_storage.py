@@ -22,8 +22,8 @@ from control_plane.client.rest import Client
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.csi import client as kubelet
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
-from kubeforge.stages.builtin_objects import stage
-from kubeforge.stages.builtin_objects.local_volume_cleanup import delete_node_volumes
+from kubeforge.objects import builtin_objects
+from kubeforge.objects.local_volume_cleanup import delete_node_volumes
 from tests.component.controller_manager.manager import Cluster
 from tests.component.node_storage.storage_node import (
     NODE,
@@ -259,9 +259,9 @@ async def test_volumes_of_removed_node_are_deleted_with_their_pvcs(
 
 
 async def test_reapplying_node_storage_objects_changes_nothing(cluster: Cluster) -> None:
-    assert [await stage.apply_object(cluster.client, obj) for obj in node_storage_objects()] == [None] * len(
-        node_storage_objects()
-    )
+    assert [await builtin_objects.apply_object(cluster.client, obj) for obj in node_storage_objects()] == [
+        None
+    ] * len(node_storage_objects())
 
 
 async def test_storage_class_is_recreated_when_parameters_change(cluster: Cluster) -> None:
@@ -276,8 +276,8 @@ async def test_storage_class_is_recreated_when_parameters_change(cluster: Cluste
     }
     tagged = {**untagged, "parameters": {**untagged["parameters"], "tags": "team=one"}}
     for desired in (untagged, tagged, untagged):
-        assert await stage.apply_object(cluster.client, desired) is not None
-        assert await stage.apply_object(cluster.client, desired) is None
+        assert await builtin_objects.apply_object(cluster.client, desired) is not None
+        assert await builtin_objects.apply_object(cluster.client, desired) is None
         actual = await cluster.client.get(STORAGE_CLASSES, "managed-disk")
         assert actual["parameters"] == desired["parameters"]
     await cluster.client.delete(STORAGE_CLASSES, "managed-disk")

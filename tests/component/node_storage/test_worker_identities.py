@@ -24,7 +24,7 @@ from kubeforge import resources as files
 from kubeforge.config import node_storage, schema
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import csi, manifests, stage
+from kubeforge.objects import builtin_objects, csi, manifests
 from tests.component.node_storage.storage_node import ROOT, SELECTED
 
 SECRET = {"namespace": "kube-system", "name": "db"}
@@ -76,7 +76,7 @@ async def install(admin: Client) -> str:
             obj["kind"].removesuffix("Binding") in _KINDS
             and obj["metadata"].get("namespace") != "kube-public"
         ):
-            await stage.apply_object(admin, obj)
+            await builtin_objects.apply_object(admin, obj)
     for name in ("w1", "w2"):
         await admin.create(NODES, {"metadata": {"name": name}, "spec": {"taints": [NOT_READY, RESERVED]}})
     await admin.create(SECRETS, {"metadata": SECRET}, "kube-system")

@@ -12,8 +12,8 @@ import pytest
 
 from control_plane.lib.s3 import bucket
 from kubeforge.config import backups, http_proxy
+from kubeforge.converge import backups as variables
 from kubeforge.inventory import load
-from kubeforge.stages.converge import backups as variables
 
 
 def location_for(endpoint: str, proxy: http_proxy.HttpProxySettings) -> bucket.Location:

@@ -24,9 +24,9 @@ from control_plane.api.node_storage import NODE_LABEL
 from control_plane.lib.volume_copies import messages, records
 from kubeforge import api_session, progress
 from kubeforge.inventory import load
-from kubeforge.operations.volumes import agents, copies, observation, planning, selection, transfer
 from kubeforge.state import local as states
 from kubeforge.state import volume_keys
+from kubeforge.volumes import agents, copies, observation, planning, selection, transfer
 from tests.component.live_apiserver import RunningServer
 from tests.component.node_storage import storage_node
 from tests.support import releases, waiting

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from kubeforge.cli import common, main
-from kubeforge.operations.volumes import agents
 from kubeforge.state import encryption
+from kubeforge.volumes import agents
 from tests.component.controller_manager.manager import Manager
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
 from tests.component.volume_backup.backup_site import Site, Volumes

@@ -12,7 +12,7 @@ from control_plane.client import rest
 from control_plane.lib.volume_copies import records
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage import directories
-from kubeforge.stages.builtin_objects import workloads
+from kubeforge.workloads import controllers
 from tests.component.volume_backup.backup_site import Site
 
 
@@ -29,7 +29,7 @@ class Pods:
 
     async def advance(self, api: rest.Client) -> None:
         pods = (await api.list(resources.PODS, "default")).items
-        self.ready.append(set(map(meta.name_of, filter(workloads.is_ready, pods))))
+        self.ready.append(set(map(meta.name_of, filter(controllers.is_ready, pods))))
         for pod in pods:
             with contextlib.suppress(errors.StatusError):  # The next round sees what has changed.
                 await self._advance_pod(api, pod)
@@ -54,7 +54,7 @@ class Pods:
             self._rounds[uid] -= 1
             is_ready = self._rounds[uid] < 0 and self.broken.isdisjoint((name, node))
             status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]}
-            if pod["status"]["phase"] != "Running" or is_ready != workloads.is_ready(pod):
+            if pod["status"]["phase"] != "Running" or is_ready != controllers.is_ready(pod):
                 patch = {"metadata": {"uid": uid}, "status": status}
                 await api.patch(resources.PODS, name, patch, "default", subresource="status")
 

@@ -9,10 +9,10 @@ import pytest
 
 from control_plane.api import resources
 from control_plane.lib.volume_copies import records
+from kubeforge.backups import datastore
 from kubeforge.cli import common, volume_actions
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.volumes import agents, copies, preview
 from kubeforge.state import encryption
+from kubeforge.volumes import agents, copies, preview
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup.backup_site import Killed, Site, Volumes
 from tests.support import waiting

@@ -22,8 +22,8 @@ from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage.backup import copying, disk, store
 from control_plane.services.volume_store import __main__ as volume_store
 from control_plane.services.volume_store import connections, repositories
-from kubeforge.operations.volumes import agents, copies
 from kubeforge.state import volume_keys
+from kubeforge.volumes import agents, copies
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup.backup_site import Site
 from tests.component.volume_backup.shortcuts import (

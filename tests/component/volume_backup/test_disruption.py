@@ -17,9 +17,9 @@ import pytest
 from control_plane.api import resources
 from control_plane.lib.volume_copies import messages, records
 from control_plane.node.storage.backup import copying, disk, restoring, store
-from kubeforge.operations.volumes import agents, disruption
-from kubeforge.stages.builtin_objects import eviction, recovery
 from kubeforge.state import journal
+from kubeforge.volumes import agents, disruption
+from kubeforge.workloads import eviction, recovery
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup import shortcuts, simulated_pods
 from tests.component.volume_backup.backup_site import Killed, Site, Volumes

@@ -19,8 +19,8 @@ from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage.backup import disk
 from control_plane.services.volume_store import __main__ as volume_store
 from control_plane.services.volume_store import cleanup
-from kubeforge.operations.volumes import agents, copies, observation, selection
 from kubeforge.state import journal
+from kubeforge.volumes import agents, copies, observation, selection
 from tests.component.volume_backup.backup_site import LocalAgents, Site
 from tests.component.volume_backup.shortcuts import backdate, client, repository, status_of
 from tests.support import waiting

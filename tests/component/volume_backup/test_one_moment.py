@@ -21,7 +21,7 @@ from control_plane.api import resources
 from control_plane.lib.volume_copies import messages, records
 from control_plane.node.storage import cloning, copier, pause_turns, pausing
 from control_plane.node.storage.backup import copying, disk, reading
-from kubeforge.operations.volumes import agents
+from kubeforge.volumes import agents
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup import pods
 from tests.component.volume_backup.backup_site import Site

@@ -18,8 +18,8 @@ import pytest
 
 from control_plane.api import resources
 from control_plane.node.kubelet.volumes import mounts
-from kubeforge.operations.volumes import agents, preview
 from kubeforge.state import journal
+from kubeforge.volumes import agents, preview
 from tests.component.node_storage import storage_node
 from tests.component.volume_backup.backup_site import Killed, Site, Volumes
 from tests.support import waiting

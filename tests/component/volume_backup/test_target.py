@@ -18,7 +18,7 @@ from control_plane.services.volume_store import __main__ as volume_store
 from control_plane.services.volume_store import repositories
 from kubeforge import errors
 from kubeforge.cli import common, volume_actions
-from kubeforge.operations.volumes import agents, copies, evacuation, listing
+from kubeforge.volumes import agents, copies, evacuation, listing
 from tests.component.volume_backup.backup_site import Killed, LocalAgents, Site
 
 OLD = "old-cp"

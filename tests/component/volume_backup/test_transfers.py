@@ -17,8 +17,8 @@ from control_plane.lib.volume_copies import messages, records
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.storage.backup import contents
 from kubeforge import api_session, errors
-from kubeforge.operations.volumes import agents, copies, observation, planning, rebinding, selection, transfer
 from kubeforge.state import encryption, journal
+from kubeforge.volumes import agents, copies, observation, planning, rebinding, selection, transfer
 from tests.component.node_storage.storage_node import is_bound
 from tests.component.volume_backup.backup_site import NODES, Killed, Notes, Site
 from tests.support import waiting

@@ -7,17 +7,16 @@ import json
 from pathlib import Path
 
 from kubeforge import progress
+from kubeforge.change.consent import Consent
+from kubeforge.commands import context as workflow_context
+from kubeforge.commands import control_plane_replacement, new_machines, pipeline, preparation
 from kubeforge.config import cloud
+from kubeforge.health import verify
 from kubeforge.inventory import clouds, load, model
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.stacks import provider
-from kubeforge.stages.verify import stage as verify
+from kubeforge.providers import interface, provisioning
+from kubeforge.providers.stacks import provider
+from kubeforge.remote_state import archive
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive
-from kubeforge.workflows import context as workflow_context
-from kubeforge.workflows import control_plane_replacement, new_machines, pipeline, preparation
-from kubeforge.workflows.decisions.consent import Consent
 from tests.convergence.cloud import examples
 
 

@@ -17,7 +17,7 @@ def account(
     cloud: str, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[accounts.Account]:
     # The simulated machines' addresses belong to real hosts, so nothing may connect to them.
-    monkeypatch.setattr("kubeforge.stages.provision.stacks.provider.wait_for_login", lambda *_: None)
+    monkeypatch.setattr("kubeforge.providers.stacks.provider.wait_for_login", lambda *_: None)
     monkeypatch.setattr("kubeforge.inventory.bastion.missing_tunnel_program", lambda _: "")
     if cloud == "aws":
         opened = accounts.open_aws(request.getfixturevalue("aws"), monkeypatch)

@@ -14,7 +14,7 @@ from kubeforge import errors, resources
 from kubeforge.config import cloud as cloud_config
 from kubeforge.config import images, providers
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.objects import manifests
 from tests.convergence import pairwise
 from tests.convergence.cloud import examples
 

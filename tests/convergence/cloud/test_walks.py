@@ -16,7 +16,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.inventory import clouds
-from kubeforge.stages.provision import interface
+from kubeforge.providers import interface
 from kubeforge.state import local as states
 from tests.component.kubeforge.cloud import conftest, plugin
 from tests.convergence.cloud import examples

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kubeforge.stages.provision.local import network as local_network
+from kubeforge.providers.local import network as local_network
 from tests.e2e.cluster import ROLLOUT_SECONDS, run
 from tests.e2e.renumbering import Network
 from tests.e2e.years import aged_cluster

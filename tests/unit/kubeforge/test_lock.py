@@ -8,7 +8,7 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
-from kubeforge.stages.bundle import cpython, installer
+from kubeforge.software.bundle import cpython, installer
 from scripts import lock
 
 PROJECT = tomllib.loads((lock.ROOT / "pyproject.toml").read_text())["project"]

@@ -18,10 +18,10 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import entry, error_reporting, main
+from kubeforge.commands import pipeline
 from kubeforge.config import schema
 from kubeforge.inventory import load
-from kubeforge.stages.pki import desired_certificates
-from kubeforge.workflows import pipeline
+from kubeforge.pki import desired_certificates
 from scripts import cli_page, settings_page
 from tests.e2e import cis
 from tests.support import manual_names

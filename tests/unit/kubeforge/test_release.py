@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from kubeforge import errors
-from kubeforge.stages.builtin_objects import cloud_cleanup
+from kubeforge.destruction import cloud_cleanup
 from kubeforge.state import local as states
 
 

@@ -16,13 +16,13 @@ from rich import table
 from rich.text import Text
 
 from kubeforge import errors, progress, vault_values
+from kubeforge.addons import objects
 from kubeforge.cli import error_reporting, output
+from kubeforge.converge import ansible, events
+from kubeforge.effects import report
 from kubeforge.inventory import load, model
-from kubeforge.operations.effects import report
-from kubeforge.operations.support import redaction
-from kubeforge.stages.addons import objects
-from kubeforge.stages.converge import ansible, events
 from kubeforge.state import encryption, run_logs
+from kubeforge.support import redaction
 
 PASSWORD = 'Xq7 it\'s "Zk9" <&> \\ é Wv5'
 PARTS = ("Xq7", "Zk9", "Wv5")

@@ -6,8 +6,8 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import packages
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import host
+from kubeforge.providers import interface
+from kubeforge.providers.local import host
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import etcd_member, systemd
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-from kubeforge.operations.backup import etcd_health
+from kubeforge.backups import etcd_health
 
 
 def member_list(*numbers: int) -> list[dict[str, Any]]:

@@ -11,10 +11,9 @@ from ansible_collections.kubeforge.machine.plugins.remote import function_checks
 
 from kubeforge import resources
 from kubeforge.config import upgrade
+from kubeforge.health import functions, service_health, verify
 from kubeforge.inventory import load
-from kubeforge.operations import service_health
-from kubeforge.operations.upgrade import health_gate
-from kubeforge.stages.verify import functions, stage
+from kubeforge.rollout import health_gate
 
 LOCAL_ADDRESSES = ["127.0.0.1", "192.0.2.11", "198.51.100.11", "fe80::1"]
 
@@ -37,7 +36,7 @@ def test_every_check_can_be_skipped_and_is_documented() -> None:
 def test_verification_crosses_nodes_whenever_there_are_two(names: str, nodes: tuple[str, ...]) -> None:
     inventory = load.load(resources.path("inventories/local.yml"))
     machines = tuple(machine for machine in inventory.machines if machine.name in names.split())
-    assert stage.probe_nodes(msgspec.structs.replace(inventory, machines=machines)) == nodes
+    assert verify.probe_nodes(msgspec.structs.replace(inventory, machines=machines)) == nodes
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from kubeforge import resources
-from kubeforge.stages.converge import variables
+from kubeforge.converge import variables
 
 OURS = "# Written by KubeForge\n"
 

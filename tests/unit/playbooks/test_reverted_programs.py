@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import undo
 
-from kubeforge.stages.software import installed, packages
+from kubeforge.software import installed, packages
 
 
 def unit_text(version):

@@ -22,7 +22,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 from jinja2.nativetypes import NativeTemplate
 
 from kubeforge import resources
-from kubeforge.stages.converge import programs
+from kubeforge.converge import programs
 
 CONTENT = random.Random(1).randbytes(300_000)
 

@@ -16,7 +16,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
-from kubeforge.stages.software import installed
+from kubeforge.software import installed
 
 PYTHON = "3.15"
 

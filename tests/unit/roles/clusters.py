@@ -11,7 +11,7 @@ import msgspec
 from control_plane.controller_manager.companion.__main__ import CONTROLLERS as COMPANION_CONTROLLERS
 from kubeforge.config import api_endpoint, cloud, cloud_layout
 from kubeforge.inventory import clouds, load, model
-from kubeforge.stages.base_tree import locations
+from kubeforge.software.base_tree import locations
 from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
 from tests.convergence import examples, inventories, workload

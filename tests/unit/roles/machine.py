@@ -16,7 +16,7 @@ import yaml
 
 from kubeforge import resources
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.objects import manifests
 
 UNIT_DIRECTORY = "/etc/systemd/system"
 _UNIT_FILE = re.compile(rf"{UNIT_DIRECTORY}/([\w-]+(?:\.timer|\.socket)?)")

@@ -13,13 +13,13 @@ from unittest import mock
 import msgspec
 import yaml
 
+from kubeforge.converge import backups
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load
-from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import backups
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.software import packages
-from kubeforge.stages.software import stage as software
+from kubeforge.pki import issuing as pki
+from kubeforge.software import packages
+from kubeforge.software import selection as software
+from kubeforge.software.bundle import bundles
 from kubeforge.state import encryption, identity, volume_keys
 from kubeforge.state import local as states
 from tests.unit.roles import clusters

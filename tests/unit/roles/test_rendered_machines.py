@@ -11,10 +11,10 @@ from control_plane.node.kube_proxy import config as proxy_config
 from control_plane.scheduler import config as scheduler_config
 from kubeforge import resources
 from kubeforge.config import component_flags
+from kubeforge.converge import role_inputs
 from kubeforge.inventory.features import table as features
-from kubeforge.stages.base_tree import contents
-from kubeforge.stages.bundle import release
-from kubeforge.stages.converge import role_inputs
+from kubeforge.software.base_tree import contents
+from kubeforge.software.bundle import release
 from tests.unit.roles import clusters
 from tests.unit.roles.machine import UNIT_DIRECTORY, load_yaml
 from tests.unit.roles.renderer import ROOT

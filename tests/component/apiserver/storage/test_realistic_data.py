@@ -23,7 +23,7 @@ from control_plane.client.rest import Client
 from control_plane.lib.datastore_files import archive, entries
 from control_plane.lib.datastore_files.keys import Keys
 from control_plane.services.backup import source
-from kubeforge.operations import credential_renewal
+from kubeforge.rotation import credential_renewal
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
 from tests.component.conftest import Etcd

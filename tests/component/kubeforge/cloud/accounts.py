@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from kubeforge.inventory import load
+from kubeforge.providers import provisioning
+from kubeforge.providers.stacks import provider
 from kubeforge.pulumi.azure import power
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.stacks import provider
 from kubeforge.state import local as states
 from tests.component.kubeforge.cloud import azure_account, conftest, gcp_account, plugin
 

@@ -9,9 +9,8 @@ from typing import Any
 import pytest
 
 from kubeforge.inventory import clouds, load, model
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.stacks import provider
+from kubeforge.providers import interface, provisioning
+from kubeforge.providers.stacks import provider
 from kubeforge.state import local as states
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION, AwsServer

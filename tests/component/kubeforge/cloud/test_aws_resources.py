@@ -9,7 +9,7 @@ import pytest
 
 import kubeforge.pulumi
 from kubeforge.config import cloud
-from kubeforge.stages.provision.local import keys
+from kubeforge.providers.local import keys
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import REGION, ZONES, AwsServer
 from tests.component.kubeforge.cloud.aws_engine import AwsEngine

@@ -12,14 +12,13 @@ import pytest
 
 from kubeforge import progress
 from kubeforge.cli import main
+from kubeforge.commands import pipeline, preparation
+from kubeforge.commands.plan import preview
 from kubeforge.inventory import clouds
+from kubeforge.providers import interface, provisioning
+from kubeforge.providers.stacks import automation, provider
 from kubeforge.pulumi import credentials
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.stacks import automation, provider
 from kubeforge.state import local as states
-from kubeforge.workflows import pipeline, preparation
-from kubeforge.workflows.plan import stage
 from tests.component.kubeforge.cloud.aws_admin_host import AdminHost
 from tests.component.kubeforge.cloud.aws_admin_host import operator as operator
 from tests.component.kubeforge.cloud.aws_admin_host import pytestmark as pytestmark
@@ -223,7 +222,7 @@ def test_provision_stage_shows_cost_and_completes_inventory(
 
 def test_plan_shows_the_preview_and_changes_nothing(operator: AdminHost) -> None:
     now = datetime.datetime.now(datetime.UTC)
-    result = stage.run(operator.inventory, operator.state, now, operator.step)
+    result = preview.run(operator.inventory, operator.state, now, operator.step)
     by_name = {machine.name: [item.text for item in machine.items] for machine in result.machines}
     assert by_name["work-2"] == ["create aws:ec2/instance:Instance prod-work-2"]
     cluster = [(item.kind, item.text) for item in result.cluster]

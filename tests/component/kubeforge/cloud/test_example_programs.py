@@ -13,7 +13,7 @@ import yaml
 from pulumi import automation
 
 from kubeforge.config import cloud
-from kubeforge.stages.provision.local import keys
+from kubeforge.providers.local import keys
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.gcp_world import PROJECT
 from tests.component.kubeforge.cloud import aws_admin_host

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from kubeforge.inventory import clouds, load
-from kubeforge.stages.provision import interface
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.providers import interface, provisioning
 from kubeforge.state import local as states
 from tests.component.kubeforge.cloud.accounts import INVENTORY, SUBSCRIPTION, Account
 from tests.component.kubeforge.cloud.accounts import azure as azure

@@ -39,7 +39,7 @@ _KUBEFORGE = """
 from unittest import mock
 from kubeforge.cli import entry
 
-with mock.patch("kubeforge.stages.admin_host.prepare_admin_host"):
+with mock.patch("kubeforge.commands.admin_host.prepare_admin_host"):
     entry.main()
 """
 

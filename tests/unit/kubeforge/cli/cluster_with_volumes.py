@@ -7,7 +7,7 @@ import yaml
 
 from control_plane.api import node_storage
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import volume_losses
+from kubeforge.objects import volume_losses
 from kubeforge.state import local as states
 
 

@@ -10,7 +10,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.cli import kubeconfig
 from kubeforge.inventory import load
-from kubeforge.stages.pki import stage
+from kubeforge.pki import issuing
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -20,7 +20,7 @@ DAY = datetime.timedelta(days=1)
 def test_read_only_state_directory_gives_its_kubeconfig_until_that_expires(tmp_path, monkeypatch):
     inventory = load.load(Path(__file__).parents[4] / "inventories/local.yml")
     state = states.ClusterState(tmp_path / "state")
-    stage.run(inventory, state, NOW)
+    issuing.run(inventory, state, NOW)
     before = state.kubeconfig.read_text()
     with monkeypatch.context() as read_only:
         read_only.setattr(states.ClusterState, "lock", Mock(side_effect=OSError(errno.EROFS, "read-only")))

@@ -13,9 +13,9 @@ import yaml
 
 from kubeforge import progress
 from kubeforge.cli import equivalents, error_reporting, main
+from kubeforge.commands import installation, pipeline
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
-from kubeforge.workflows import installation, pipeline
 from tests.support import ssh_server
 
 

@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kubeforge.backups import datastore, restore_preparation
 from kubeforge.cli import common, down, main
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load
-from kubeforge.operations.backup import restore_preparation
-from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.membership import lost_volumes
-from kubeforge.stages.builtin_objects import volume_losses
-from kubeforge.stages.converge import stage as converge
+from kubeforge.membership import lost_volumes
+from kubeforge.objects import volume_losses
 from kubeforge.state import local as states
 from kubeforge.state import run_logs
 from tests.unit.kubeforge.cli.cluster_with_volumes import VOLUMES

@@ -8,13 +8,13 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.cli import common, main
+from kubeforge.converge import playbooks as converge
+from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import members
-from kubeforge.operations.destruction import machines as destruction
-from kubeforge.operations.membership import stage as membership
+from kubeforge.membership import removal as membership
+from kubeforge.preflight import facts
+from kubeforge.preflight import inspection as preflight
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.preflight import facts
-from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from tests.unit.kubeforge.cli import cluster_with_volumes

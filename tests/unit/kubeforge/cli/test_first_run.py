@@ -10,9 +10,9 @@ import pytest
 import typer
 
 from kubeforge.cli import common, error_reporting, inventories, main, sudo_user
+from kubeforge.converge import backups
 from kubeforge.inventory import load
-from kubeforge.stages.converge import backups
-from kubeforge.stages.pki import stage as pki
+from kubeforge.pki import issuing as pki
 from kubeforge.state import identity
 from kubeforge.state import local as states
 

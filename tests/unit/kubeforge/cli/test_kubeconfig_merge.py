@@ -10,7 +10,7 @@ import yaml
 from control_plane.api import yamltext
 from kubeforge.cli import main
 from kubeforge.inventory import load
-from kubeforge.stages.pki import stage
+from kubeforge.pki import issuing
 from kubeforge.state import local as states
 
 
@@ -27,7 +27,7 @@ def create_cluster(directory, name, address):
     path = directory / "inventory.yml"
     path.write_text(yaml.safe_dump({"all": {"vars": {"kubeforge": {"name": name}}, "children": hosts}}))
     state = states.ClusterState.for_inventory(path, name)
-    stage.run(load.load(path), state, datetime.datetime.now(datetime.UTC))
+    issuing.run(load.load(path), state, datetime.datetime.now(datetime.UTC))
     return state
 
 

@@ -8,14 +8,14 @@ import pytest
 import yaml
 
 from kubeforge.cli import common, main
+from kubeforge.commands.plan import model
+from kubeforge.commands.plan import preview as plan
 from kubeforge.inventory import load
-from kubeforge.operations.support import redaction
-from kubeforge.stages.pki import encryption
-from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import checks
+from kubeforge.pki import encryption
+from kubeforge.pki import issuing as pki
+from kubeforge.preflight import checks
 from kubeforge.state import local as states
-from kubeforge.workflows.plan import model
-from kubeforge.workflows.plan import stage as plan
+from kubeforge.support import redaction
 from tests.ports import free_port
 from tests.support.ssh_server import SshServer
 

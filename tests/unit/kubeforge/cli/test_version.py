@@ -7,7 +7,7 @@ import control_plane
 import kubeforge
 from kubeforge.cli import help as summaries
 from kubeforge.cli import main
-from kubeforge.stages.bundle import release, wheel
+from kubeforge.software.bundle import release, wheel
 
 ROOT = Path(__file__).parents[4]
 

@@ -11,11 +11,11 @@ import yaml
 from control_plane.node.network import bgp as node
 from kubeforge import errors
 from kubeforge.config import bgp
+from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.operations import machine_status
-from kubeforge.stages.converge import variables
-from kubeforge.stages.preflight import checks
+from kubeforge.preflight import checks
 from kubeforge.state import local as states
+from kubeforge.status import machine_status
 
 ROUTER = "{address: 192.0.2.1, asn: 64513}"
 

@@ -10,8 +10,8 @@ import pytest
 from control_plane.component_base import kubelet_configuration
 from control_plane.node.kubelet import eviction_thresholds
 from kubeforge.config import kubelets
+from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.stages.converge import variables
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import host_group_yaml, load_errors, write
 

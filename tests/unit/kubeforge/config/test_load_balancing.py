@@ -14,13 +14,13 @@ from control_plane.cloud_controller_manager.providers.gcp import config as gcp
 from control_plane.cloud_controller_manager.providers.metal import config as provider
 from kubeforge import errors
 from kubeforge.config import cloud, metal, schema
+from kubeforge.converge import clouds, variables
+from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import manifests, node_labeling
-from kubeforge.stages.bundle import wheel
-from kubeforge.stages.converge import clouds, variables
-from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.pki import desired_certificates
-from kubeforge.stages.preflight import checks
+from kubeforge.objects import manifests, node_labeling
+from kubeforge.pki import desired_certificates
+from kubeforge.preflight import checks
+from kubeforge.software.bundle import wheel
 from kubeforge.state import local as states
 
 TEMPLATES = Path(__file__).parents[4] / "templates" / "addons"

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubeforge.addons import cni_manifests
 from kubeforge.config import addons, dns, families, metal, network_plugins, schema
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load
-from kubeforge.stages.addons import cni_manifests
 
 ANNOUNCED = metal.MetalLoadBalancerSettings(addresses=("192.0.2.1",))
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kubeforge.config import cloud, cloud_layout
-from kubeforge.stages.provision.stacks import immutable_settings
+from kubeforge.providers.stacks import immutable_settings
 
 REGION = "eu-central-1"
 AWS = cloud_layout.effective_zones("aws", cloud.CloudSettings(region=REGION))

@@ -15,7 +15,7 @@ from kubeforge import resources
 from kubeforge.config import runtimes
 from kubeforge.config.runtimes import ContainerRuntimeSettings, RuntimeSettings
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.objects import manifests
 
 INVENTORY = load.load(Path(__file__).parents[4] / "inventories" / "local.yml")
 RUNSC = "/opt/gvisor/containerd-shim-runsc-v1"

@@ -9,7 +9,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.config.scheduler import SchedulerSettings, validate_settings
-from kubeforge.stages.bundle import scheduler_plugins
+from kubeforge.software.bundle import scheduler_plugins
 from kubeforge.state import local as states
 
 ENTRY = "[kubeforge.scheduler]\nQuiet = quiet:Quiet\n"

@@ -6,12 +6,12 @@ import pytest
 import yaml
 
 from control_plane.node.network import checksum_offload
+from kubeforge.addons import cni_manifests
 from kubeforge.config import network_plugins, pod_network, schema
 from kubeforge.inventory import load
+from kubeforge.providers import provisioning
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.azure import tables
-from kubeforge.stages.addons import cni_manifests
-from kubeforge.stages.provision import stage
 
 
 def settings(plugin="kubeforge", mode="vxlan", **network):
@@ -29,7 +29,10 @@ def test_cloud_firewall_moves_its_vxlan_rules_in_place(tmp_path):
     variables = {"kubeforge": {"provider": "aws", "cloud": cloud, "network": {"vxlan_port": 4790}}}
     (tmp_path / "inventory.yml").write_text(yaml.safe_dump({"all": {"vars": variables}}))
     inventory = load.load(tmp_path / "inventory.yml")
-    before, after = firewall.rules(inventory.settings.cloud), firewall.rules(stage._cloud_settings(inventory))
+    before, after = (
+        firewall.rules(inventory.settings.cloud),
+        firewall.rules(provisioning._cloud_settings(inventory)),
+    )
     for old, new in zip(before, after, strict=True):
         assert (new.name, tables.rule_priority(new)) == (old.name, tables.rule_priority(old))
         assert (new.first, new.last) == ((4790, 4790) if old.first == 8472 else (old.first, old.last))

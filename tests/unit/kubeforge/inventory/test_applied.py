@@ -10,12 +10,12 @@ import pytest
 from control_plane.lib.gateway import ingress_classes
 from control_plane.lib.tls import certificates
 from kubeforge import errors
+from kubeforge.commands import pending_edits, rotation
 from kubeforge.inventory import applied, load, members
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.objects import manifests
+from kubeforge.remote_state import archive, revisions
 from kubeforge.state import encryption, journal
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive, revisions
-from kubeforge.workflows import pending_edits, rotation
 
 SHIPPED = Path(__file__).parents[4] / "inventories"
 NOW = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC)

@@ -13,12 +13,12 @@ import yaml
 from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.config import backups, cloud, providers
+from kubeforge.converge import clouds as cloud_variables
+from kubeforge.converge import variables
 from kubeforge.inventory import clouds, connection, hybrid, load, members, model
-from kubeforge.operations.membership import removal_plan
-from kubeforge.stages.builtin_objects import node_labeling
-from kubeforge.stages.converge import clouds as cloud_variables
-from kubeforge.stages.converge import variables
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.membership import removal_plan
+from kubeforge.objects import node_labeling
+from kubeforge.providers import provisioning
 from kubeforge.state import local as states
 
 USUAL = """

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
+from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.stages.converge import variables
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import host_group_yaml, load_errors, write
 

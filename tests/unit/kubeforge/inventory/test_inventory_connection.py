@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge.config import schema
+from kubeforge.converge import variables
 from kubeforge.inventory import connection, model
-from kubeforge.stages.converge import variables
 from kubeforge.state import local as states
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.converge import variables
 from kubeforge.inventory import load
-from kubeforge.stages.converge import variables
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import load_errors, write
 

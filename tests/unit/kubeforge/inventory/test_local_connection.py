@@ -9,12 +9,12 @@ import pytest
 from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.inventory import load, members, model, this_computer
-from kubeforge.operations.upgrade import os_updates
+from kubeforge.providers import provisioning
+from kubeforge.remote_state import fetching as remote
+from kubeforge.remote_state import lock
+from kubeforge.rollout import os_updates
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
-from kubeforge.state.remote import lock
-from kubeforge.state.remote import stage as remote
 
 LOCAL = "[control_plane]\ncp1 ansible_connection=local"
 WORKER = "\n[workers]\nw1 ansible_host=10.95.0.21"

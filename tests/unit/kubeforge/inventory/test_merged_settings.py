@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
+from kubeforge.converge import variables
 from kubeforge.inventory import applied, load, members, model
-from kubeforge.stages.converge import variables
 from kubeforge.state import local as states
 
 EXAMPLE = Path(__file__).parents[4] / "examples/environments"

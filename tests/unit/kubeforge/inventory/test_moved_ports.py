@@ -11,7 +11,7 @@ from kubeforge import errors
 from kubeforge.inventory import load, model, moved_ports
 from kubeforge.inventory.importers import flags
 from kubeforge.inventory.importers.tracking import TrackedValue
-from kubeforge.stages.preflight import facts, moved_data
+from kubeforge.preflight import facts, moved_data
 
 _MONITORED = "monitoring: {enabled: true}"
 _SHIPPED = "logs: {store: loki, url: 'http://192.0.2.1', audit: true}"

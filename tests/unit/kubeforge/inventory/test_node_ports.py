@@ -15,12 +15,12 @@ from control_plane.lib.gateway import ingress_classes, listeners
 from control_plane.lib.gateway.references import Problem
 from kubeforge import errors
 from kubeforge.config import network_plugins
+from kubeforge.converge import variables
 from kubeforge.inventory import dns_port, load, model
 from kubeforge.inventory.features import table as features
-from kubeforge.operations.migration import interface, schedule
-from kubeforge.stages.builtin_objects import manifests, node_labeling
-from kubeforge.stages.converge import variables
-from kubeforge.stages.preflight import facts, port_conflicts
+from kubeforge.migrations import interface, schedule
+from kubeforge.objects import manifests, node_labeling
+from kubeforge.preflight import facts, port_conflicts
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import host_group_yaml, write

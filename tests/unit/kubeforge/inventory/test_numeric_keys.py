@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.converge import role_inputs, variables
 from kubeforge.inventory import load
-from kubeforge.stages.converge import role_inputs, variables
 from kubeforge.state import local as states
 
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from kubeforge.config import cloud, cloud_layout, local_machines, schema
+from kubeforge.converge import variables
 from kubeforge.inventory import load, members, model, pool_sizes
-from kubeforge.operations.membership import removal_plan
-from kubeforge.stages.converge import variables
-from kubeforge.stages.provision import stage as provisioning
+from kubeforge.membership import removal_plan
+from kubeforge.providers import provisioning
 from kubeforge.state import local as states
 from tests.unit.kubeforge.inventories import load_errors, write
 

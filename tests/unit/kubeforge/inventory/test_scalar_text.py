@@ -10,9 +10,9 @@ import yaml
 
 from control_plane.api import yamltext
 from kubeforge import errors, resources
+from kubeforge.converge import variables
 from kubeforge.inventory import conversion, fast_reader, load, model
-from kubeforge.stages.converge import variables
-from kubeforge.stages.pki import kubeconfig
+from kubeforge.pki import kubeconfig
 
 LABELS = ["1.10", "1.1", "010", "true", "True", "no", "1e3", "1.0e-3", "0x1F", "1_000", "2027-01-09", "null"]
 HOST = "control_plane:\n  hosts:\n    cp1:\n      ansible_host: 10.0.0.11\n"

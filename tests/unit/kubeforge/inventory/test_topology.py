@@ -8,8 +8,8 @@ from xml.etree import ElementTree
 import pytest
 
 from kubeforge.cli import main
+from kubeforge.commands.plan import topology
 from kubeforge.inventory import load
-from kubeforge.workflows.plan import topology
 
 SHIPPED = Path(__file__).parents[4] / "inventories"
 _SVG = "{http://www.w3.org/2000/svg}"

@@ -3,10 +3,10 @@
 import pytest
 
 from kubeforge import errors
+from kubeforge.backups import locations
 from kubeforge.inventory import load
-from kubeforge.operations.backup import locations
-from kubeforge.stages.software import stage as software
-from kubeforge.workflows.watch import inventory_source
+from kubeforge.software import selection as software
+from kubeforge.watch import inventory_source
 from tests.unit.kubeforge.inventories import write
 
 HOST = "control_plane: {hosts: {cp1: {ansible_host: 192.0.2.11, %s}}}"

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from kubeforge.config import cloud, cloud_layout, providers, registries, schema
-from kubeforge.stages.converge import clouds
+from kubeforge.converge import clouds
 from tests.unit.kubeforge.pulumi import aws_graph, azure_graph, gcp_graph
 
 ECR = "123456789012.dkr.ecr.eu-west-1.amazonaws.com"

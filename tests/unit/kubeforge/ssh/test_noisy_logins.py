@@ -9,12 +9,12 @@ import random
 import pytest
 
 from kubeforge import errors
+from kubeforge.images import nodes
 from kubeforge.inventory import model
-from kubeforge.operations.images import nodes
+from kubeforge.preflight import inspection, sudo
+from kubeforge.remote_state import lock, machines
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
-from kubeforge.stages.preflight import stage, sudo
-from kubeforge.state.remote import lock, machines
 from tests.support.ssh_server import SshServer
 
 NOISY = "echo 'Hello from the login'; printf 'no newline'; echo warning >&2; ({}); c=$?; echo Bye; exit $c"
@@ -65,7 +65,7 @@ def test_machine_lock_works_with_noisy_login_shell(connect, tmp_path, monkeypatc
 def test_ssh_login_that_runs_no_command_is_reported_with_its_output(connect, tmp_path):
     machine, _ = connect("echo 'Please login as the user admin'; exit 142; {}")
     with pytest.raises(ssh.Unreachable, match="did not run our command: Please login as the user admin"):
-        stage.gather_facts(machine, tmp_path / "known_hosts")
+        inspection.gather_facts(machine, tmp_path / "known_hosts")
 
 
 def test_sudo_delayed_by_dns_lookup_gives_etc_hosts_hint(connect, tmp_path, monkeypatch):
@@ -75,7 +75,7 @@ def test_sudo_delayed_by_dns_lookup_gives_etc_hosts_hint(connect, tmp_path, monk
     monkeypatch.setattr(sudo, "PROBE", sudo.PROBE.replace("timeout 4", "timeout 0.5"))
     machine, _ = connect(user="admin")
     with pytest.raises(ssh.Unreachable, match=r"sudo is slow because .* does not resolve") as raised:
-        stage.gather_facts(machine, tmp_path / "known_hosts")
+        inspection.gather_facts(machine, tmp_path / "known_hosts")
     assert "/etc/hosts" in raised.value.hint
 
 

@@ -3,10 +3,10 @@
 import pytest
 
 from kubeforge import errors
-from kubeforge.stages.pki import encryption, rotation
+from kubeforge.pki import encryption, rotation
+from kubeforge.remote_state import archive
 from kubeforge.state import journal
 from kubeforge.state import local as states
-from kubeforge.state.remote import archive
 
 MIGRATION = """{"changes": [{"kind": "service_cidr", "old": {"service_cidr": "10.96.0.0/12"},
 "new": {"service_cidr": "10.97.0.0/16"}, "is_half_moved": false}], "step": "move"}"""

@@ -9,7 +9,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.config import schema
 from kubeforge.config.backups import BackupSettings
-from kubeforge.stages.converge import backups
+from kubeforge.converge import backups
 from kubeforge.state import encryption, volume_keys
 from kubeforge.state import local as states
 

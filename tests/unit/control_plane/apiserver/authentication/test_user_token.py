@@ -12,7 +12,7 @@ from control_plane.api.errors import StatusError
 from control_plane.apiserver.authentication import factory, union
 from control_plane.lib.tls import certificates
 from kubeforge.config.pki import Algorithm
-from kubeforge.stages.pki import user_token
+from kubeforge.pki import user_token
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)

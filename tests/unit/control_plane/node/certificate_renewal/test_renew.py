@@ -17,13 +17,13 @@ from control_plane.api import node_credentials
 from control_plane.lib.tls import certificate_files, certificates
 from control_plane.node.certificate_renewal import renew, service_restarts
 from control_plane.node.kubelet.certificates import tls_bootstrap
+from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.operations.membership import machine_identity
-from kubeforge.stages.converge import variables
-from kubeforge.stages.pki import stage
+from kubeforge.membership import machine_identity
+from kubeforge.pki import issuing
+from kubeforge.remote_state import renewals
 from kubeforge.state import local as states
 from kubeforge.state import revocations
-from kubeforge.state.remote import renewals
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 DAY = datetime.timedelta(days=1)
@@ -39,7 +39,7 @@ def inventory() -> model.Inventory:
 @pytest.fixture
 def state(tmp_path: Path, inventory: model.Inventory) -> states.ClusterState:
     cluster_state = states.ClusterState(tmp_path / "state")
-    stage.run(inventory, cluster_state, NOW, joining=frozenset())
+    issuing.run(inventory, cluster_state, NOW, joining=frozenset())
     return cluster_state
 
 
@@ -81,7 +81,7 @@ async def test_renewal_keeps_all_certificates_valid_for_five_years(
     monkeypatch.setattr(renewals, "_read", read_files)
     selected = tuple(machine for machine in inventory.machines if machine.name in ("cp1", "w1"))
     renewals.import_renewed_certificates(msgspec.structs.replace(inventory, machines=selected), state, now)
-    changes = stage.run(inventory, state, now, joining=frozenset()).changes
+    changes = issuing.run(inventory, state, now, joining=frozenset()).changes
     assert not {change.machine for change in changes} & {"cp1", "w1"}
     for tree in machines.iterdir():
         for path in (path for path in tree.rglob("*") if path.is_file()):
@@ -260,7 +260,7 @@ async def test_clock_in_the_past_does_not_backdate_a_rejoined_node_into_its_revo
     tree, rejoined = state.machines_dir / "cp1", NOW + 100 * DAY
     revocation = node_credentials.Revocation(int(rejoined.timestamp()), False)
     revocations.add(state, {"cp1": revocation})
-    stage.run(inventory, state, rejoined, joining=frozenset())
+    issuing.run(inventory, state, rejoined, joining=frozenset())
     config = tree / "kubelet.conf"
     config.write_text(config.read_text().replace("/var/lib/kubelet/pki", str(tmp_path / "kubelet")))
     subject = certificates.Subject(common_name="system:node:cp1", organization="system:nodes")

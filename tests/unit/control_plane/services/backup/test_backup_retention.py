@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 
 from control_plane.services.backup import run, source, targets
-from kubeforge.operations.backup import check, locations, restore_preparation
+from kubeforge.backups import check, locations, restore_preparation
 
 NOW = datetime.datetime(2026, 5, 1, 3, 30, tzinfo=datetime.UTC)
 NEW = "shop-20260501-033000.tar"

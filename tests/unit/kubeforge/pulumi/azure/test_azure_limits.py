@@ -8,8 +8,8 @@ import pytest
 
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import azure
+from kubeforge.providers.stacks import error_hints
 from kubeforge.pulumi.azure import quotas
-from kubeforge.stages.provision.stacks import error_hints
 
 SIZES = {
     "standard_d2s_v5": quotas.Size("standardDSv5Family", 2),

@@ -101,7 +101,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
     ) -> dict[str, str]:
         """Return the part of the result with which `kubeforge` makes this call later in a rollout.
 
-        It is empty until a change is held back. See `kubeforge.stages.converge.rendered_calls`.
+        It is empty until a change is held back. See `kubeforge.converge.rendered_calls`.
         """
         rollout = variables.get("kubeforge_rollout")
         if not (rollout and rollout["step"] == "hold" and os.path.exists(rollout["held"])):

@@ -1,4 +1,4 @@
-"""The base of actions that take part in a rollout (`kubeforge.operations.upgrade.config_rollout`).
+"""The base of actions that take part in a rollout (`kubeforge.rollout.config_rollout`).
 
 The variable `kubeforge_rollout` selects the `step`; without it, changes are applied directly.
 

@@ -1,6 +1,6 @@
 """Tests the features on this machine as their users would, for `verify` and `status`.
 
-`kubeforge.stages.verify.features` selects the checks from the features' descriptions. They change nothing,
+`kubeforge.health.features` selects the checks from the features' descriptions. They change nothing,
 and use only what every release serves.
 """
 

@@ -2,7 +2,7 @@
 
 Rollouts, `verify` and `status` share these checks, which store nothing in the cluster. Each has its own
 result, so a function that is broken or turned off does not hide the others. The part of a result's name
-before a colon is one of the names in `kubeforge.stages.verify.functions`, which also sends this program.
+before a colon is one of the names in `kubeforge.health.functions`, which also sends this program.
 """
 
 from __future__ import annotations
@@ -296,7 +296,7 @@ def results_of(service: Service, request: dict[str, Any]) -> dict[str, str]:
     """Return the problem of each of a service's functions, which is "" if it works.
 
     Checks that a policy forbids are left out.
-    `request` is a `kubeforge.stages.verify.functions.Request`.
+    `request` is a `kubeforge.health.functions.Request`.
     """
     if service.name not in CHECKS:
         return {}

@@ -1,4 +1,4 @@
-"""The machine's part of a change of the CNI plugin; see `kubeforge.operations.migration.network_plugin`.
+"""The machine's part of a change of the CNI plugin; see `kubeforge.migrations.network_plugin`.
 
 Every operation can be repeated.
 """

@@ -1,0 +1,152 @@
+"""Waits for objects to become ready, and explains failures with the status of their pods."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object
+from control_plane.api.resources import EVENTS, PODS, REPLICA_SETS, GroupVersionResource
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.addons import health, objects, server_side_apply
+from kubeforge.waiting import ProgressTimeout, now
+
+_POLL_SECONDS = 0.5
+_MAX_NAMES_SHOWN = 3
+_REVISION = "deployment.kubernetes.io/revision"
+
+WatchedObject = tuple[GroupVersionResource, objects.Key]
+
+
+class UnreadyObject(msgspec.Struct, frozen=True):
+    """An object that is not ready, and why."""
+
+    key: objects.Key
+    reason: str
+    failed: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.key}: {self.reason}"
+
+
+async def find_unready(api: rest.Client, watched: Iterable[WatchedObject]) -> list[UnreadyObject]:
+    """Return the objects that are not ready."""
+    result = []
+    for resource, key in watched:
+        obj = await server_side_apply.get_live_object(api, resource, key)
+        if obj is None:
+            if key.kind != "Job":  # a finished Job may delete itself
+                result.append(UnreadyObject(key, "it does not exist"))
+            continue
+        obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
+        status = health.object_health(obj)
+        if not status.ready:
+            reason = await _workload_unready_reason(api, obj)
+            result.append(
+                UnreadyObject(key, f"{status.reason}; {reason}" if reason else status.reason, status.failed)
+            )
+    return result
+
+
+async def wait_until_ready(
+    api: rest.Client,
+    addon: str,
+    watched: Sequence[WatchedObject],
+    deadline: float,
+    report: Callable[[str], None],
+) -> None:
+    """Wait until all objects are ready.
+
+    Raises: errors.VerifyError if one fails or `deadline` (of `now`) passes.
+    """
+    seconds = deadline - now()
+    wait = ProgressTimeout(seconds, _POLL_SECONDS, report=report)
+    remaining_objects = list(watched)
+    while remaining_objects:
+        try:
+            not_ready = await find_unready(api, remaining_objects)
+        except (api_errors.StatusError, rest.Unavailable) as error:
+            await wait.sleep(f"waiting for the API: {server_side_apply.error_message(error)}", error=error)
+            continue
+        unready_keys = {item.key for item in not_ready}
+        remaining_objects = [item for item in remaining_objects if item[1] in unready_keys]
+        if failed_object := next((item for item in not_ready if item.failed), None):
+            raise unready_error(addon, [failed_object], "has failed")
+        if not_ready:
+            timed_out = unready_error(addon, not_ready, f"is not ready after {seconds:.0f} s")
+            await wait.sleep(progress_summary(not_ready), error=timed_out)
+
+
+def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:
+    suffix = f", and {len(not_ready) - 1} more" if len(not_ready) > 1 else ""
+    return f"waiting for {not_ready[0]}{suffix}"
+
+
+def unready_error(addon: str, not_ready: Sequence[UnreadyObject], problem: str) -> errors.VerifyError:
+    """Build an error that names the first few objects, with a kubectl command as its hint."""
+    first_object = not_ready[0]
+    details = "; ".join(map(str, not_ready[:_MAX_NAMES_SHOWN]))
+    suffix = f" (and {len(not_ready) - _MAX_NAMES_SHOWN} more)" if len(not_ready) > _MAX_NAMES_SHOWN else ""
+    namespace_flag = f" -n {first_object.key.namespace}" if first_object.key.namespace else ""
+    return errors.VerifyError(
+        f"add-on {addon} {problem}: {details}{suffix}",
+        hint=(
+            f"see: kubectl describe {first_object.key.kind.lower()} {first_object.key.name}{namespace_flag}; "
+            "then: kubeforge up"
+        ),
+    )
+
+
+async def _current_pods(api: rest.Client, obj: Object, selector: str) -> list[Object]:
+    """Return a workload's pods, without those that it is replacing."""
+    metadata = obj["metadata"]
+    generation = metadata.get("generation", 0)
+    if (obj.get("status") or {}).get("observedGeneration", generation) < generation:
+        return []
+    pods = (await api.list(PODS, metadata["namespace"], label_selector=selector)).items
+    if obj["kind"] == "Deployment":
+        # The new ReplicaSet may have no pod yet, or be unable to create one.
+        revision = (metadata.get("annotations") or {}).get(_REVISION)
+        for replica_set in (
+            await api.list(REPLICA_SETS, metadata["namespace"], label_selector=selector)
+        ).items:
+            if revision and (replica_set["metadata"].get("annotations") or {}).get(_REVISION) == revision:
+                return [pod for pod in pods if health.template_hash(pod) == health.template_hash(replica_set)]
+    return health.pods_of_newest_template(pods)
+
+
+def _outdated_pod_advice(obj: Object, pods: Sequence[Object], name: str) -> str:
+    """A StatefulSet waits for a broken pod to become ready before it applies the template that fixes it."""
+    revision = (obj.get("status") or {}).get("updateRevision")
+    if obj["kind"] != "StatefulSet" or not revision or health.template_hash(pods[0]) == revision:
+        return ""
+    command = f"kubectl delete pod {name} -n {obj['metadata']['namespace']}"
+    return f" (it still has the previous template; to replace it, run: {command})"
+
+
+async def _workload_unready_reason(api: rest.Client, obj: Object) -> str:
+    """Explain a workload's state from its pods' status, or else from the latest warning Event."""
+    namespace = obj["metadata"].get("namespace", "")
+    selector = ((obj.get("spec") or {}).get("selector") or {}) if obj["kind"] != "Pod" else {}
+    labels = selector.get("matchLabels") if isinstance(selector, dict) else None
+    if not labels or not namespace:
+        return ""
+    text = ",".join(f"{name}={value}" for name, value in labels.items())
+    pods = await _current_pods(api, obj, text)
+    name, status = health.first_pod_problem(pods)
+    if status:
+        return f"pod {name}: {status}{_outdated_pod_advice(obj, pods, name)}"
+    names = {pod["metadata"]["name"] for pod in pods if not health.object_health(pod).ready} or {
+        obj["metadata"]["name"]
+    }
+    events = (await api.list(EVENTS, namespace, field_selector="type=Warning")).items
+    related_events = [event for event in events if (event.get("involvedObject") or {}).get("name") in names]
+    if not related_events:
+        return ""
+    last_event = max(
+        related_events, key=lambda event: str(event.get("lastTimestamp") or event.get("eventTime") or "")
+    )
+    return f"{last_event['involvedObject']['name']}: {' '.join(str(last_event.get('message') or '').split())}"

@@ -1,0 +1,371 @@
+"""Reads what a plan is decided from. It changes no machine, no API object and no key.
+
+In the state directory it only keeps caches, new host keys, and the cluster's identity if that is missing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from kubeforge import api_session, errors
+from kubeforge.addons import reconciliation as addons
+from kubeforge.addons import sources, webhook_cleanup
+from kubeforge.backups import lost_datastore
+from kubeforge.change import consent
+from kubeforge.commands import limited_runs
+from kubeforge.commands.decisions import disruptions, node_defaults
+from kubeforge.config import network_plugins
+from kubeforge.converge import backups, firewall, selection
+from kubeforge.effects import assessment
+from kubeforge.effects.model import Disruption
+from kubeforge.health import public_ports
+from kubeforge.images import loading as images
+from kubeforge.inventory import clouds, members, model, validate_networks
+from kubeforge.membership import lost_volumes, recognition, removal_plan
+from kubeforge.migrations import interface, kinds, record, schedule
+from kubeforge.pki import issuing as pki
+from kubeforge.preflight import checks, facts, ownership, runtime_paths, trust
+from kubeforge.preflight import inspection as preflight
+from kubeforge.protections import survey
+from kubeforge.protections.model import Findings
+from kubeforge.providers import provisioning
+from kubeforge.rollout import feature_removal, gateway_ports, software, upgrade
+from kubeforge.software import selection as software_stage
+from kubeforge.software.bundle import release
+from kubeforge.state import identity
+from kubeforge.state import local as states
+from kubeforge.workloads import drain
+
+_OPTIONAL_LOOK_SECONDS = 10.0
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """What a command wants decided. It cannot turn a check off.
+
+    `stages` are those that it can run, in order. Only a command that `may_migrate` changes an address, a CIDR
+    or the CNI plugin, and with `resizes_nodes` the mask size of existing nodes. `leaving` are the provider's
+    machines that the inventory no longer has. `kept_packages` are those that a rollback finds on machines.
+    """
+
+    now: datetime.datetime
+    stages: tuple[str, ...]
+    scope: selection.Scope = selection.Scope()
+    packages: bool = False
+    may_migrate: bool = False
+    resizes_nodes: bool = False
+    addons: tuple[sources.Addon, ...] = ()
+    leaving: tuple[str, ...] = ()
+    kept_packages: software_stage.PackagesByMachine = {}
+
+    def addons_of(self, inventory: model.Inventory) -> list[sources.Addon]:
+        """Return the add-ons that `inventory` applies. That of a new CNI plugin waits for its migration."""
+        names = {addon.name for addon in inventory.settings.addons}
+        return [addon for addon in self.addons if addon.name in names]
+
+
+class Observed(msgspec.Struct, kw_only=True):
+    """The cluster as it is. `facts` is empty if the machines were not inspected, or have failed a check.
+
+    `inventory` is what can be applied next: with the old values of a `migration` that has not started, or
+    with those of its current step, and with what only the machines know. `loss` says why the datastore is
+    gone. `outdated` are the cloud's control-plane machines that need replacing, with the reasons. `nodes` is
+    empty unless a machine leaves. `pending` has the changes of Nodes, built-in objects and add-ons.
+    """
+
+    inventory: model.Inventory
+    recorded: dict[str, members.Member]
+    fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT
+    outdated: dict[str, str] = {}
+    facts: dict[str, facts.Facts] = {}
+    recognized: recognition.Recognition = recognition.Recognition()
+    loss: str = ""
+    interrupted_wave: tuple[str, ...] = ()
+    unfinished: record.Record | None = None
+    migration: list[schedule.ScheduledStep] = []
+    migration_risks: list[str] = []
+    software: software.Changes = software.Changes()
+    nodes: frozenset[str] = frozenset()
+    pending: Disruption = msgspec.field(default_factory=Disruption)
+    webhooks: tuple[webhook_cleanup.Webhook, ...] = ()
+    may_have_addons: bool = False
+    has_pushed_images: bool = False
+    starts_encrypting: bool = False
+    has_unencrypted_secrets: bool = False
+    protections: Findings = msgspec.field(default_factory=Findings)
+    warnings: list[str] = []
+    migration_refusals: list[consent.Refusal] = []
+    machine_refusals: list[consent.Refusal] = []
+    software_refusals: list[consent.Refusal] = []
+    node_refusals: list[consent.Refusal] = []
+
+    @property
+    def remaining_members(self) -> dict[str, members.Member]:
+        return {name: member for name, member in self.recorded.items() if name not in self.recognized.lost}
+
+    @property
+    def new_names(self) -> list[str]:
+        """The inspected machines on which the cluster is not installed."""
+        return [
+            name
+            for name, found in self.facts.items()
+            if not ownership.belongs_to_cluster(found, self.fingerprint)
+        ]
+
+
+def observe_records(
+    wanted: model.Inventory,
+    state: states.ClusterState,
+    request: Request,
+    existing: Collection[str] | None = None,
+) -> Observed:
+    """Observe what is known before the machines run. `existing` are the provider's machines.
+
+    Raises: errors.KubeforgeError if the inventory does not fit an unfinished migration.
+    """
+    observed = _read_records(wanted, state, request)
+    if existing is not None and wanted.settings.provider == "local":
+        observed.loss = lost_datastore.detect_loss_from_machines(wanted, state, existing)
+    if not observed.loss:
+        _observe_departures(observed, state)
+    return observed
+
+
+def observe_migration_of_members(
+    observed: Observed,
+    state: states.ClusterState,
+    request: Request,
+    progress: preflight.Progress,
+    missing: Collection[str],
+) -> None:
+    """Add the migration that the running members show, while the `missing` machines cannot be inspected.
+
+    Whether it is possible is known only when all machines run. Raises: errors.KubeforgeError.
+    """
+    wanted, names = observed.inventory, observed.recorded.keys() - missing
+    if observed.loss or observed.unfinished or not names:
+        return
+    machines = provisioning.with_connections(wanted, state).machines
+    running = msgspec.structs.replace(wanted, machines=tuple(item for item in machines if item.name in names))
+    found, _ = preflight.gather_all_facts(running, state.known_hosts, progress)
+    _observe_migration(observed, found, state, msgspec.structs.replace(request, may_migrate=False))
+
+
+def observe(
+    wanted: model.Inventory, state: states.ClusterState, request: Request, progress: preflight.Progress
+) -> Observed:
+    """Observe the records, the machines and the API. `wanted` says how to reach the machines.
+
+    Raises: as `observe_records`.
+    """
+    observed = _read_records(wanted, state, request)
+    if not wanted.is_held_back:  # A restore or a rollback must not wait for this.
+        with consent.collecting(observed.software_refusals):
+            backups.require_usable_storage(wanted, state)
+    with consent.collecting(observed.machine_refusals):
+        _observe_machines(observed, state, request, progress)
+    if observed.facts:
+        with consent.collecting(observed.software_refusals):
+            observed.software = software.prepare_software_changes(
+                observed.inventory,
+                observed.facts,
+                state,
+                lambda text: progress("", text),
+                limit=request.scope.limit,
+                kept_packages=request.kept_packages,
+                updates_packages=request.packages,
+            )
+    if not observed.loss and not _has_failing_control_plane(observed):
+        _observe_departures(observed, state)
+        _observe_objects(observed, state, request)
+        _observe_node_defaults(observed, state, request)
+    return observed
+
+
+def _read_records(wanted: model.Inventory, state: states.ClusterState, request: Request) -> Observed:
+    observed = Observed(
+        inventory=wanted,
+        recorded=members.read(state),
+        fingerprint=identity.cluster_fingerprint(state),
+        outdated=clouds.machines_to_replace(wanted, state),
+        interrupted_wave=upgrade.interrupted_wave(state),
+        has_pushed_images=images.has_pushed_images(wanted, state),
+    )
+    if not wanted.migration and (unfinished := record.read(state)):
+        observed.unfinished, observed.migration = unfinished, schedule.remaining_steps(unfinished, wanted)
+        observed.inventory = observed.migration[0].inventory(wanted)
+    observed.inventory = limited_runs.without_moves_outside_limit(
+        observed.inventory, observed.recorded, request.scope
+    )
+    return observed
+
+
+def _observe_machines(
+    observed: Observed, state: states.ClusterState, request: Request, progress: preflight.Progress
+) -> None:
+    """Raises: errors.KubeforgeError if a machine fails a check."""
+    facts_by_name = preflight.run(
+        observed.inventory,
+        state.known_hosts,
+        progress,
+        observed.fingerprint,
+        preflight.cached_facts_outside_limit(observed.inventory, state, request.scope.limit),
+        lambda found: _observe_migration(observed, found, state, request),
+        observed.recorded,
+    )
+    inventory = observed.inventory
+    observed.warnings += checks.warnings(inventory, facts_by_name, observed.fingerprint)
+    reported = (found.identity for found in trust.of_control_plane(inventory, facts_by_name).values())
+    cluster = next((machine.cluster for machine in reported if machine), None)
+    identity.ensure_cluster_identity(state, inventory.settings.name, request.now, cluster)
+    observed.recognized = recognized = recognition.recognize(inventory, state, facts_by_name)
+    observed.facts = facts_by_name
+    loss = "" if state.uninitialized_marker.exists() else recognized.loss
+    observed.loss = loss or lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name)
+    inventory = checks.with_second_addresses(inventory, facts_by_name, observed.remaining_members)
+    inventory = feature_removal.with_leaving_features(inventory, facts_by_name)
+    inventory = runtime_paths.with_detected_runtimes(inventory, facts_by_name)
+    machines = tuple(
+        msgspec.structs.replace(machine, previous_tunnel_port=facts_by_name[machine.name].tunnel_port or 0)
+        if changes_tunnel(inventory, facts_by_name[machine.name])
+        else machine
+        for machine in inventory.machines
+    )
+    observed.inventory = inventory = msgspec.structs.replace(inventory, machines=machines)
+    observed.starts_encrypting = pki.starts_encrypting(inventory, state)
+    observed.has_unencrypted_secrets = pki.has_unencrypted_secrets(inventory, state)
+    if not observed.loss:
+        observed.warnings += lost_volumes.lost_volume_warnings(inventory, state, observed.new_names)
+    # Name the rules that keep clients out of the machines that are installed or upgraded.
+    releases = upgrade.machine_releases(facts_by_name, observed.fingerprint)
+    changing = [
+        machine
+        for machine in inventory.machines
+        if releases.get(machine.name) != release.release_name()
+        and request.scope.includes_machine(machine.name)
+    ]
+    observed.warnings += firewall.grouped_lockout_warnings(inventory, state, changing)
+
+
+def changes_tunnel(inventory: model.Inventory, found: facts.Facts) -> bool:
+    """Return whether a machine's built-in pod network gets another mode or port."""
+    network = inventory.settings.network
+    if found.tunnel_port is None or network_plugins.is_third_party(inventory.settings):
+        return False
+    flags = inventory.settings.component_flags.get("kube-network", {})
+    is_vxlan = flags.get("mode", network.mode) == "vxlan"
+    return found.tunnel_port != (network.vxlan_port if is_vxlan else 0)
+
+
+def _observe_migration(
+    observed: Observed, found: Mapping[str, facts.Facts], state: states.ClusterState, request: Request
+) -> model.Inventory:
+    """Find the changes that take several steps, and return the inventory without them."""
+    wanted = observed.inventory
+    compared = msgspec.structs.replace(wanted, allows_pod_restarts=request.resizes_nodes)
+    due, installed = kinds.find_changes(compared, found, state)
+    if not due:
+        return wanted
+    observed.inventory, observed.migration = (
+        schedule.with_old_values(wanted, due),
+        schedule.all_steps(due, wanted),
+    )
+    if request.may_migrate:
+        # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
+        pki.issue_admin_kubeconfigs(observed.inventory, state, request.now)
+        with consent.collecting(observed.migration_refusals):
+            require_possible(due, installed, wanted, state)
+            observed.migration_risks += (
+                risk for change in due for risk in kinds.KINDS[change.kind].risks(change, wanted, state)
+            )
+    return observed.inventory
+
+
+def require_possible(
+    due: tuple[interface.Change, ...],
+    installed: Mapping[str, facts.Facts],
+    wanted: model.Inventory,
+    state: states.ClusterState,
+) -> None:
+    """Raise errors.MachineError if one of a migration's changes cannot start."""
+    problems: list[str] = []
+    for index, change in enumerate(due):
+        problems += kinds.KINDS[change.kind].problems(change, wanted, state, installed)
+        # Such as a new pod CIDR in the old Service CIDR.
+        between = schedule.with_old_values(wanted, due[index + 1 :])
+        problems += [
+            f"after the change of {change.kind} alone, {keys[-1]} would be invalid: {text}"
+            for keys, text in validate_networks.validate_network_settings(between)
+        ]
+    if problems:
+        restarts_pods = any(item.step.restarts_pods for item in schedule.all_steps(due, wanted))
+        command = "kubeforge up --allow-pod-restarts" if restarts_pods else "kubeforge up"
+        raise errors.MachineError(
+            problems, hint=f"nothing was changed; correct that and run {command}, or put the old values back"
+        )
+
+
+def _has_failing_control_plane(observed: Observed) -> bool:
+    """Requests to the API would then only delay the error."""
+    prefixes = tuple(f"{machine.name}:" for machine in observed.inventory.control_plane)
+    lines = (line for refusal in observed.machine_refusals for line in refusal.error.message.splitlines())
+    return any(line.startswith(prefixes) for line in lines)
+
+
+def _observe_departures(observed: Observed, state: states.ClusterState) -> None:
+    replaced = observed.recognized.replaced - observed.recognized.lost
+    removals = removal_plan.find_removals(observed.inventory, observed.remaining_members, replaced)
+    observed.nodes = frozenset(drain.list_node_members(state) if removals.gone else ())
+
+
+def _observe_node_defaults(observed: Observed, state: states.ClusterState, request: Request) -> None:
+    try:
+        if assessment.is_installed(state):
+            observed.node_refusals = node_defaults.find_refusals(
+                observed.inventory, state, observed.facts, request.scope.limit
+            )
+    except api_session.ApiError as error:  # This run may be the API's repair.
+        observed.pending.notes.append(f"the effect of the nodes' defaults was not checked: {error.message}")
+
+
+def _observe_protections(observed: Observed, state: states.ClusterState) -> None:
+    inventory = observed.inventory
+    if inventory.migration or inventory.is_held_back:
+        return
+    # After a request has failed, this run may be the API's repair.
+    is_optional = bool(observed.pending.notes)
+    failures: list[consent.Refusal] = []
+    with consent.collecting(failures if is_optional else observed.software_refusals):
+        observed.protections = api_session.run(
+            state,
+            lambda api: survey.run(api, inventory.settings),
+            doing="checking Services and routes",
+            patience=api_session.Patience.BRIEF if is_optional else api_session.Patience.NORMAL,
+            timeout=_OPTIONAL_LOOK_SECONDS if is_optional else None,
+        )
+    observed.warnings += [
+        f"the effect of any new protections on Services and routes was not checked: {failure.error.message}"
+        for failure in failures
+    ]
+
+
+def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:
+    if not assessment.is_installed(state):
+        return
+    observed.pending.limit = request.scope.limit
+    if not observed.inventory.migration:  # A migration's steps were checked together.
+        disruptions.add_pending_objects(observed.pending, observed.inventory, state, request.addons)
+    # Otherwise, `up` would wait minutes for the API before it names a firewall.
+    notes = " ".join(observed.pending.notes)
+    observed.warnings += public_ports.explain_unreachable_api(observed.inventory, state, notes)
+    _observe_protections(observed, state)
+    ports = gateway_ports.read_previous(observed.inventory, state)
+    observed.inventory = msgspec.structs.replace(observed.inventory, previous_gateway_ports=ports)
+    observed.webhooks = webhook_cleanup.find_stale_webhooks(request.addons, state)
+    observed.may_have_addons = True
+    if not request.addons_of(observed.inventory) and not observed.pending.notes:
+        with contextlib.suppress(api_session.ApiError):  # This run may be the API's repair.
+            observed.may_have_addons = addons.has_addon_records(state)

@@ -1,0 +1,85 @@
+"""Brings back the local volumes that a cluster lacks after its objects were restored.
+
+The journal keeps this work until it is done, for `status`, and for `up` or `volumes resume` to finish it.
+"""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Callable, Collection
+
+from kubeforge import errors, progress
+from kubeforge.commands.context import Context
+from kubeforge.inventory import model
+from kubeforge.membership import lost_volumes
+from kubeforge.state import journal
+from kubeforge.state import local as states
+from kubeforge.volumes import agents as agent_calls
+from kubeforge.volumes import copies, observation, planning, selection, transfer
+
+_ENTRY = journal.Entry(
+    kind=journal.MISSING_VOLUMES, subject="the restore of the missing volumes", command=transfer.RESUME
+)
+_HINT = (
+    f"correct that, and run {transfer.RESUME}; for a lost node, first run: kubeforge volumes restore "
+    "--node NODE"
+)
+_FOREIGN_COPIES = (
+    "another cluster's volumes cannot be backed up to its target; if that cluster is gone, run: kubeforge "
+    "volumes take-over; otherwise, set another backup.target"
+)
+
+
+def record(inventory: model.Inventory, state: states.ClusterState) -> None:
+    """Call this before the objects are replaced. The caller shares the journal."""
+    if inventory.settings.backup.volumes:
+        journal.write(state, _ENTRY, shares=False)
+
+
+def restore_missing_volumes(
+    context: Context, inventory: model.Inventory, new_machines: Collection[str] = ()
+) -> None:
+    """A failure is only a warning, because repeating the restore of the objects would lose changes."""
+    if not journal.entries(context.state, journal.MISSING_VOLUMES):
+        return
+    view = context.reporter
+    try:
+        resume(inventory, context.state, view, lambda: context.now)
+    except errors.KubeforgeError as error:
+        view.note(f"warning: volumes may lack their data: {error.message}; {_HINT}")
+    for warning in lost_volumes.restored_volume_warnings(inventory, context.state, new_machines):
+        view.note(f"warning: {warning}")
+
+
+def resume(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    view: progress.Reporter,
+    now: Callable[[], datetime.datetime],
+) -> None:
+    """Do the recorded work, if any. The caller holds the cluster's lock.
+
+    Raises: errors.KubeforgeError, after which the work stays recorded.
+    """
+    if not journal.entries(state, journal.MISSING_VOLUMES):
+        return
+    if inventory.settings.backup.volumes:
+        view.stage_started("volumes")
+        agents = agent_calls.Agents(inventory, state)
+        runner = transfer.Runner(agents, view)
+        runner.settle()
+        observed, members = observation.observe(agents), [machine.name for machine in inventory.cluster]
+        catalog = copies.read_catalog(agents, imports_keys=True)
+        if catalog.has_foreign_keys:
+            view.note(f"warning: {_FOREIGN_COPIES}")
+        missing, advice = selection.after_cluster_restore(observed, catalog, members)
+        for warning in (*catalog.warnings, *advice):
+            view.note(f"warning: {warning}")
+        for line in planning.describe(missing.transfers, observed, now()):
+            view.note(line)
+        runner.run_all(missing.transfers, now)
+        if missing.problems:
+            raise errors.ConvergeError("\n".join(missing.problems), hint=_HINT)
+    journal.finish(state, journal.MISSING_VOLUMES)
+    for warning in journal.share(state):
+        view.note(f"warning: {warning}")

@@ -1,0 +1,44 @@
+"""Checks the drains and reboots that only turn out to be needed during a rollout."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Collection
+
+from kubeforge.commands.context import Context
+from kubeforge.effects import assessment, guard
+from kubeforge.effects.model import Disruption, Effects
+from kubeforge.inventory import model
+
+
+def drain_check(
+    context: Context, inventory: model.Inventory, command: str
+) -> Callable[[Collection[str]], None]:
+    """Return the check. It assesses all nodes on first use, so that its cost does not grow with the waves."""
+
+    @functools.cache
+    def effects_of_draining_each_node() -> Effects:
+        disruption = Disruption()
+        names = [machine.name for machine in inventory.cluster]
+        if inventory.settings.upgrade.drain == "never":
+            disruption.rebooted |= {name: f"{name} is rebooted" for name in names}
+        else:
+            disruption.drained |= {name: f"{name} is drained" for name in names}
+        context.reporter.step("", "checking the effect on workloads")
+        return assessment.assess(context.state, inventory, disruption)
+
+    def check(names: Collection[str]) -> None:
+        if names:
+            effects = effects_of_draining_each_node()
+            here = tuple(effect for effect in effects.blockers if not set(effect.nodes).isdisjoint(names))
+            guard.enforce(
+                Effects(
+                    workloads=here, notes=() if effects.is_known else effects.notes, failure=effects.failure
+                ),
+                context.reporter.note,
+                allows_downtime=context.consent.downtime,
+                command=command,
+                outcome=f"no pod on {', '.join(sorted(names))} was disrupted",
+            )
+
+    return check

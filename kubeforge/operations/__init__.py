@@ -1,1 +1,0 @@
-"""Operations on a running cluster, such as upgrades, backups and key rotation."""

@@ -1,5 +1,0 @@
-"""Changes what others depend on in a running cluster: the API's address, the CIDRs and the CNI plugin.
-
-Each change adds the new beside the old, moves every user, and removes the old. `interface.py` says what a
-kind of change provides, and `kubeforge.workflows.migration` runs the steps.
-"""

@@ -1,0 +1,60 @@
+"""Streams a snapshot of the cluster's datastore from a control-plane machine over SSH."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from importlib import resources
+from pathlib import Path
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import connection, model
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import framing
+
+_TIMEOUT = 120.0
+"""Seconds without data. It leaves time to try every etcd member."""
+_CHUNK = 1 << 20
+
+
+class Source(msgspec.Struct, frozen=True, kw_only=True):
+    """How a machine's API server reaches its datastore: a SQLite file, or etcd's endpoints.
+
+    `ca`, `certificate` and `key` are each PEM text or a path on the machine.
+    """
+
+    sqlite: str = ""
+    endpoints: tuple[str, ...] = ()
+    ca: str = ""
+    certificate: str = ""
+    key: str = ""
+
+
+def stream_snapshot(
+    machine: model.Machine, source: Source, known_hosts: Path
+) -> Generator[bytes, None, None]:
+    """Yield the output of `remote_program.py` in parts.
+
+    Raises: errors.MachineError, also after the first part.
+    """
+    script = resources.files("kubeforge.rehearsal").joinpath("remote_program.py").read_text()
+    # The credentials are part of the input, because other users can read a command line.
+    main_call = f"\nmain(json.loads({msgspec.json.encode(source).decode()!r}))\n"
+    command, password = connection.python_as_root(machine, "-I -")
+    try:
+        with ssh.connect(machine, known_hosts) as client:
+            remote_command = framing.Command(client, command, _TIMEOUT)
+            remote_command.send(password + script + main_call, last=True)
+            while chunk := remote_command.stdout.read(_CHUNK):
+                yield chunk
+            code, output = remote_command.wait_for_exit()
+    except ssh.Unreachable as error:
+        raise errors.MachineError([str(error)]) from error
+    except (OSError, EOFError, paramiko.SSHException) as error:
+        cause = str(error) or type(error).__name__
+        raise errors.MachineError([f"{machine.name}: the connection broke: {cause}"]) from error
+    if code:
+        lines = output.strip().splitlines() or [f"exit code {code}"]
+        raise errors.MachineError([f"{machine.name}: cannot take a snapshot: {lines[-1]}"])

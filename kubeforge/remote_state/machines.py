@@ -1,0 +1,75 @@
+"""The archives on control-plane machines, over SSH: `/etc/kubeforge/state/<revision>-<digest>.tar.gz`."""
+
+from __future__ import annotations
+
+import base64
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.remote_state import archive
+from kubeforge.ssh import client as ssh
+from kubeforge.state import identity
+
+DIRECTORY = "/etc/kubeforge/state"
+_STATUS_SCRIPT = (
+    f"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo; ls {DIRECTORY} 2>/dev/null || true"
+)
+# Write atomically, and delete older archives only once the new one is in place.
+_WRITE_SCRIPT = """set -e
+umask 077
+mkdir -p {folder}
+base64 -d >{folder}/.new
+sync {folder}/.new
+mv {folder}/.new {folder}/{file}
+for old in {folder}/*.tar.gz*; do [ "$old" = {folder}/{file} ] || rm -f "$old"; done
+"""
+
+
+class StoredState(msgspec.Struct, frozen=True):
+    """The cluster that a machine belongs to, and its newest archive."""
+
+    cluster: identity.Cluster | None = None
+    revision: archive.Revision | None = None
+
+
+as_root = ssh.run_as_root
+
+
+def read_status(client: paramiko.SSHClient, machine: model.Machine) -> StoredState:
+    """Read a machine's cluster identity and newest revision.
+
+    Raises: ssh.Unreachable.
+    """
+    identity_json, *files = as_root(client, machine, _STATUS_SCRIPT).splitlines() or [""]
+    revisions = [revision for file in files if (revision := archive.parse_revision(file))]
+    try:
+        cluster = msgspec.json.decode(identity_json, type=identity.Machine).cluster if identity_json else None
+    except msgspec.DecodeError:
+        cluster = None
+    return StoredState(cluster, max(revisions, default=None))
+
+
+def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision) -> bytes:
+    """Download a revision's archive.
+
+    Raises: ssh.Unreachable; errors.StateError when it is damaged.
+    """
+    text = as_root(client, machine, f"base64 -w0 {DIRECTORY}/{revision.file_name}")
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError as error:
+        raise errors.StateError(f"{machine.name}: {DIRECTORY}/{revision.file_name} is damaged") from error
+
+
+def write(
+    client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision, data: bytes
+) -> None:
+    """Upload a revision's archive and delete older ones.
+
+    Raises: ssh.Unreachable.
+    """
+    script = _WRITE_SCRIPT.format(folder=DIRECTORY, file=revision.file_name)
+    as_root(client, machine, script, base64.b64encode(data).decode())

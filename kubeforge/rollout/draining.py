@@ -1,0 +1,101 @@
+"""Drains nodes before a disruptive change, and uncordons them afterwards."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator
+
+from control_plane.api import meta
+from control_plane.api.resources import NODES
+from control_plane.client import rest
+from kubeforge import api_session
+from kubeforge.inventory import model
+from kubeforge.state import journal
+from kubeforge.state import local as states
+from kubeforge.workloads import cordons, drain
+
+DRAINED_ANNOTATION = cordons.ANNOTATION
+"""Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
+API_OUTAGE_SECONDS = api_session.RETRY_SECONDS[api_session.Patience.LONG]
+"""A released name."""
+_UNCORDON_HINT = "drained nodes stay cordoned until you run the command again"
+
+
+@contextlib.contextmanager
+def drain_nodes_during_block(
+    inventory: model.Inventory, state: states.ClusterState, names: Collection[str], progress: drain.Progress
+) -> Iterator[None]:
+    """Drain nodes for the block, respecting PDBs. After a failure they stay cordoned until
+    `uncordon_drained_nodes`.
+
+    Raises: errors.VerifyError.
+    """
+    schedulable_nodes = api_session.run(
+        state, lambda api: _nodes_to_drain(api, names), patience=api_session.Patience.LONG
+    )
+    drain.drain_nodes(
+        inventory,
+        state,
+        schedulable_nodes,
+        progress,
+        control_plane=True,
+        patience=api_session.Patience.LONG,
+        nodes_return=True,
+    )
+    yield
+    api_session.run(
+        state,
+        lambda api: uncordon_nodes(api, schedulable_nodes),
+        hint=_UNCORDON_HINT,
+        patience=api_session.Patience.LONG,
+    )
+
+
+def uncordon_drained_nodes(
+    state: states.ClusterState, inventory: model.Inventory | None = None
+) -> tuple[str, ...]:
+    """Uncordon the nodes that a failed run drained, or only those in `inventory`, and return their names.
+
+    Only `up` abandons a removal, so other commands leave its nodes cordoned.
+
+    Raises: errors.VerifyError.
+    """
+    removing = journal.removing(state) if inventory and inventory.is_held_back else ()
+
+    async def uncordon_annotated_nodes(api: rest.Client) -> tuple[str, ...]:
+        nodes = {meta.name_of(node): node for node in (await api.list(NODES)).items}
+        names = [machine.name for machine in inventory.machines] if inventory else nodes
+        staying = sorted((nodes.keys() & names) - set(removing))
+        return tuple([name for name in staying if await cordons.release(api, nodes[name])])
+
+    return api_session.run(
+        state, uncordon_annotated_nodes, hint=_UNCORDON_HINT, patience=api_session.Patience.LONG
+    )
+
+
+async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
+    """The released form of `uncordon_nodes`."""
+    async with api_session.connect(state) as api:
+        await uncordon_nodes(api, names)
+
+
+async def uncordon_nodes(api: rest.Client, names: Collection[str]) -> None:
+    """Make nodes schedulable and remove our annotation.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
+    for name in names:
+        change = {
+            "metadata": {"annotations": {DRAINED_ANNOTATION: None}},
+            "spec": {"unschedulable": None},
+        }
+        await api.patch(NODES, name, change)
+
+
+async def _nodes_to_drain(api: rest.Client, names: Collection[str]) -> list[str]:
+    """Return those of the nodes that are schedulable, or that an interrupted run has cordoned."""
+    return [
+        meta.name_of(node)
+        for node in (await api.list(NODES)).items
+        if meta.name_of(node) in names and (not node["spec"].get("unschedulable") or cordons.is_ours(node))
+    ]

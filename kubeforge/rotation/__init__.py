@@ -1,0 +1,1 @@
+"""Replaces a cluster's CAs and keys while it runs."""

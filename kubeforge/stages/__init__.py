@@ -1,1 +1,0 @@
-"""The steps of `kubeforge up`. `pipeline` puts them in order."""

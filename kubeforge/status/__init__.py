@@ -1,0 +1,1 @@
+"""Collects the state of a cluster, and turns it into problems with their remedies."""

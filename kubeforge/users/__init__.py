@@ -1,0 +1,1 @@
+"""The credentials that administrators issue to users."""

@@ -1,0 +1,1 @@
+"""Stops pods without harming their workloads: cordons, drains and the one eviction."""

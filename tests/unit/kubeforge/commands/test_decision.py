@@ -1,0 +1,229 @@
+"""The plan is decided from values alone, and nothing is allowed without the user's consent."""
+
+from __future__ import annotations
+
+import datetime
+import io
+
+import msgspec
+import pytest
+
+from kubeforge import errors, progress
+from kubeforge.change import consent
+from kubeforge.change.consent import Consent, Refusal
+from kubeforge.cli import output, removal_prompt
+from kubeforge.commands import limited_runs, pipeline, preparation
+from kubeforge.commands.decisions import decision, observation
+from kubeforge.commands.decisions.observation import Observed, Request
+from kubeforge.converge import selection
+from kubeforge.effects.model import Effects
+from kubeforge.inventory import load, members
+from kubeforge.migrations import interface, kinds, record, schedule
+from kubeforge.preflight import facts
+from kubeforge.preflight import inspection as preflight
+from kubeforge.providers.interface import ProvisionError
+from kubeforge.state import local as states
+from tests.unit.kubeforge.inventories import host_group_yaml, write
+
+REQUEST = Request(
+    now=datetime.datetime.now(datetime.UTC), stages=tuple(stage.name for stage in pipeline.STAGES)
+)
+EVERY_RUN = (
+    "prepare",
+    "provision",
+    "preflight",
+    "pki",
+    "bundle",
+    "converge",
+    "builtin_objects",
+    "verify",
+    "backup",
+)
+CHANGE = interface.Change(
+    kind="service_cidr", old={"service_cidr": "10.100.0.0/16"}, new={"service_cidr": "10.96.0.0/12"}
+)
+
+
+@pytest.fixture
+def inventory(tmp_path):
+    groups = host_group_yaml("control_plane", "192.0.2.11") + host_group_yaml(
+        "workers", "192.0.2.21", "192.0.2.22"
+    )
+    return load.load(write(tmp_path, "", groups))
+
+
+def decide(installed, *, without=(), request=REQUEST, **observations):
+    machines = tuple(machine for machine in installed.machines if machine.name not in without)
+    wanted = msgspec.structs.replace(installed, machines=machines)
+    recorded = {machine.name: members.from_machine(installed, machine) for machine in installed.machines}
+    found = {machine.name: facts.Facts() for machine in machines}
+    observed = Observed(inventory=wanted, recorded=recorded, facts=found, **observations)
+    return decision.decide(wanted, observed, request)
+
+
+def test_unchanged_cluster_gets_only_the_steps_of_every_run(inventory):
+    plan = decide(inventory)
+    assert (plan.steps, plan.refusals, plan.is_empty) == (EVERY_RUN, (), True)
+
+
+def test_observations_add_steps(inventory):
+    plan = decide(inventory, without=["w2"], may_have_addons=True, starts_encrypting=True)
+    assert set(plan.steps) - set(EVERY_RUN) == {"remove_machines", "encryption", "user_addons"}
+    assert list(plan.disruption.removed) == ["w2"]
+
+
+def test_answer_covers_only_the_machines_that_were_named(inventory):
+    with pytest.raises(consent.Question, match="w2 leaves") as raised:
+        consent.require(decide(inventory, without=["w2"]).refusals, Consent())
+    answered = Consent().with_answer(raised.value)
+    consent.require(decide(inventory, without=["w2"]).refusals, answered)
+    with pytest.raises(consent.Question, match="w1 leaves"):
+        consent.require(decide(inventory, without=["w1", "w2"]).refusals, answered)
+
+
+def test_worker_without_a_node_is_forgotten_without_a_question_or_a_drain(inventory):
+    plan = decide(inventory, without=["w2"], nodes=frozenset({"cp1", "w1"}))
+    assert [member.name for member in plan.membership.already_left] == ["w2"]
+    assert (plan.steps, plan.refusals, plan.is_empty) == (EVERY_RUN, (), False)
+
+
+def test_all_refusals_come_together_with_the_exit_code_of_the_first(inventory):
+    unreachable = Refusal(errors.MachineError(["w1: no route"], hint="start it"))
+    plan = decide(inventory, without=["w2"], machine_refusals=[unreachable], loss="its disk is empty")
+    plan = decision.with_effects(plan, Effects(failure="the check has failed"))
+    expected = [
+        (Consent(), 3, ["w2 leaves", "w1: no route", "its disk is empty", "the check has failed"]),
+        (Consent(removals=True, empty_datastore=True), 4, ["w1: no route", "the check has failed"]),
+        (Consent(removals=True, empty_datastore=True, downtime=True), 4, ["w1: no route"]),
+    ]
+    for given, code, texts in expected:
+        with pytest.raises(errors.KubeforgeError) as raised:
+            consent.require(plan.refusals, given)
+        assert not isinstance(raised.value, consent.Question), "no answer could lift all of them"
+        assert raised.value.exit_code == code and "start it" in raised.value.hint.splitlines()
+        assert all(text in line for text, line in zip(texts, str(raised.value).splitlines(), strict=True))
+
+
+def test_migration_adds_steps_and_only_up_may_run_them(inventory):
+    steps, up = schedule.all_steps([CHANGE], inventory), msgspec.structs.replace(REQUEST, may_migrate=True)
+    plan = decide(inventory, request=up, migration=steps)
+    assert plan.steps == (*EVERY_RUN, *map(str, steps)) and plan.needs("pod_restarts")
+    resumed = decide(
+        inventory, request=up, migration=steps[1:], unfinished=record.Record(changes=(CHANGE,), step="move")
+    )
+    assert resumed.steps == tuple(map(str, steps[1:]))
+    consent.require(resumed.refusals, Consent(continuation=True))
+    everything = Consent(pod_restarts=True, risks=True, downtime=True)
+    with pytest.raises(kinds.MigrationNeeded):
+        consent.require(decide(inventory, migration=steps).refusals, everything)
+    limited = msgspec.structs.replace(up, scope=selection.Scope(limit=frozenset({"w1"})))
+    with pytest.raises(errors.UsageError, match="several rollouts"):
+        consent.require(decide(inventory, request=limited, migration=steps).refusals, everything)
+
+
+def test_previous_ports_are_closed_in_a_step_that_a_limit_postpones(inventory):
+    moving = msgspec.structs.replace(inventory, previous_gateway_ports=(80, 443))
+    assert "close_ports" in decide(moving).steps
+    limited = msgspec.structs.replace(REQUEST, scope=selection.Scope(limit=frozenset({"w1"})))
+    assert "close_ports" not in decide(moving, request=limited).steps
+
+
+@pytest.mark.parametrize(("limit", "is_refused"), [({"cp1", "w1"}, False), ({"w1"}, True)])
+def test_control_plane_can_move_without_a_worker_but_not_the_reverse(inventory, limit, is_refused):
+    recorded = {machine.name: members.from_machine(inventory, machine) for machine in inventory.machines}
+    machines = tuple(msgspec.structs.replace(item, address=f"{item.address}0") for item in inventory.machines)
+    request = msgspec.structs.replace(REQUEST, scope=selection.Scope(limit=frozenset(limit)))
+    wanted = limited_runs.without_moves_outside_limit(
+        msgspec.structs.replace(inventory, machines=machines), recorded, request.scope
+    )
+    found = {machine.name: facts.Facts() for machine in machines}
+    plan = decision.decide(wanted, Observed(inventory=wanted, recorded=recorded, facts=found), request)
+    assert [member.name for member in plan.membership.moving] == ["cp1", "w1"]
+    assert bool(plan.refusals) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("settings", "port"),
+    [
+        ("", 0),
+        ("network: {mode: vxlan, vxlan_port: 4790}", 4790),
+        ("component_flags: {kube-network: {mode: vxlan}}", 8472),
+    ],
+)
+def test_tunnel_is_unchanged_if_it_follows_the_settings_or_the_flags(tmp_path, settings, port):
+    path = tmp_path / "inventory.yml"
+    hosts = "control_plane: {hosts: {cp1: {ansible_host: 192.0.2.11}}}"
+    path.write_text(f"all: {{vars: {{kubeforge: {{{settings}}}}}, children: {{{hosts}}}}}")
+    wanted = load.load(path)
+    assert not observation.changes_tunnel(wanted, facts.Facts(tunnel_port=port))
+    assert observation.changes_tunnel(wanted, facts.Facts(tunnel_port=5000))
+
+
+def test_unreachable_machine_is_not_assumed_to_have_the_tunnel_from_before_the_last_run(inventory, tmp_path):
+    state = states.ClusterState(tmp_path / "state")
+    preflight.cache_facts(state, {"cp1": facts.Facts(cpus=2, tunnel_port=8472)})
+    cached = preflight.cached_facts_outside_limit(inventory, state, {"w1"})["cp1"]
+    assert cached.cpus == 2 and not observation.changes_tunnel(inventory, cached)
+
+
+@pytest.mark.parametrize("is_restore", [False, True])
+def test_restore_creates_machines_before_it_knows_whether_a_missing_worker_is_lost(
+    inventory, tmp_path, monkeypatch, is_restore
+):
+    class Provider:
+        def describe(self):
+            return []
+
+        def ensure(self, *_):
+            raise ProvisionError("asked to create machines")
+
+    state = states.ClusterState(tmp_path / "state")
+    members.record_members(state, inventory)
+    monkeypatch.setattr(preparation.provisioning, "provider", lambda *_: Provider())
+    monkeypatch.setattr(preparation.provisioning, "machine_specs", lambda _: ())
+    monkeypatch.setattr(observation.drain, "list_node_members", lambda _: {})
+    wanted = msgspec.structs.replace(inventory, machines=inventory.machines[:-1])
+    context = pipeline.Context(
+        state=state,
+        reporter=progress.SilentReporter(),
+        now=REQUEST.now,
+        consent=Consent(empty_datastore=is_restore),
+    )
+    with pytest.raises(errors.ProvisionFailed if is_restore else consent.Question):
+        preparation.provision_machines(context, pipeline.Outcome(inventory=wanted))
+
+
+def test_question_is_no_failure_and_is_asked_once(inventory, tmp_path, monkeypatch):
+    def preflight(context, outcome):
+        consent.require(decide(inventory, without=["w2"]).refusals, context.consent)
+        return outcome
+
+    def up(given):
+        reporter, state = progress.PlainReporter(log), states.ClusterState(tmp_path / "state")
+        context = pipeline.Context(state=state, reporter=reporter, now=REQUEST.now, consent=given)
+        return pipeline.run(context, inventory, (pipeline.Stage("preflight", preflight, lambda _: ""),))
+
+    log, questions = io.StringIO(), []
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr(output, "confirm", lambda text: questions.append(text) or True)
+    assert removal_prompt.asking(up, Consent()).times
+    assert len(questions) == 1 and "Their pods are evicted" in questions[0]
+    assert "a confirmation is needed" in log.getvalue() and "failed" not in log.getvalue()
+
+
+def test_plan_shows_what_the_defaults_of_nodes_would_break(inventory):
+    """It suggests the flag that lifts these refusals."""
+    problems = ["w1: its pods would no longer fit", "w2: its pods would no longer fit"]
+    plan = decide(inventory, node_refusals=[Refusal(errors.MachineError(problems), "downtime")])
+    assert [item.text for item in plan.cluster if item.kind == "risk"] == problems
+
+
+def test_run_that_cannot_check_the_protections_warns(inventory, tmp_path, monkeypatch):
+    def fail(*arguments, **options):
+        raise errors.VerifyError("the API did not respond")
+
+    monkeypatch.setattr(observation.api_session, "run", fail)
+    observed = Observed(inventory=inventory, recorded={})
+    observed.pending.notes.append("the effect of new labels, taints and objects was not checked")
+    observation._observe_protections(observed, states.ClusterState(tmp_path))
+    assert not observed.software_refusals and "the API did not respond" in observed.warnings[0]

@@ -1,0 +1,185 @@
+"""What the dashboard shows for the cluster's objects."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kubeforge.dashboard import alerts, rows
+from kubeforge.state import journal
+
+NOW = rows.to_unix_time("2026-12-21T08:00:00Z")
+
+
+def pod(status: dict[str, Any], *, age: int = 600, **spec: Any) -> rows.Row:
+    created = rows.to_datetime(NOW - age).isoformat()
+    metadata = {"uid": "u", "name": "web", "namespace": "shop", "creationTimestamp": created}
+    containers = [
+        {"name": "c", "image": "web:1", "resources": {"requests": {"cpu": "250m", "memory": "1Gi"}}}
+    ]
+    return rows.pod_row(
+        {"metadata": metadata, "spec": {"containers": containers, **spec}, "status": status}, None, NOW
+    )
+
+
+def container(ready: bool = False, **state: Any) -> dict[str, Any]:
+    return {"containerStatuses": [{"name": "c", "ready": ready, "restartCount": 2, "state": state}]}
+
+
+@pytest.mark.parametrize(
+    ("status", "spec", "state", "tone"),
+    [
+        pytest.param(
+            {"phase": "Running", **container(ready=True)}, {"nodeName": "w1"}, "Running", "ok", id="well"
+        ),
+        pytest.param(
+            {"phase": "Running", **container()}, {"nodeName": "w1"}, "Running", "warn", id="not-ready"
+        ),
+        pytest.param({"phase": "Pending"}, {}, "Pending", "warn", id="no-node"),
+        pytest.param({"phase": "Pending"}, {"age": 5}, "Pending", "busy", id="young"),
+        pytest.param({"phase": "Succeeded"}, {"nodeName": "w1"}, "Completed", "done", id="completed"),
+        pytest.param(
+            {"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})},
+            {"nodeName": "w1"},
+            "CrashLoopBackOff",
+            "bad",
+            id="crashes",
+        ),
+        pytest.param(
+            {"phase": "Failed", "reason": "Evicted", "message": "no memory"},
+            {},
+            "Evicted",
+            "bad",
+            id="evicted",
+        ),
+        pytest.param(
+            {"phase": "Pending", **container(waiting={"reason": "ContainerCreating"})},
+            {"nodeName": "w1", "age": 5},
+            "ContainerCreating",
+            "busy",
+            id="starts",
+        ),
+    ],
+)
+def test_pod_state_matches_kubectl_status_column(
+    status: dict[str, Any], spec: dict[str, Any], state: str, tone: str
+) -> None:
+    row = pod(status, **spec)
+    assert (row["state"], row["tone"], row["asks"]) == (state, tone, [0.25, 1024.0**3])
+
+
+def test_pod_requests_account_for_init_containers() -> None:
+    def container_with_cpu(cpu: str, **extra: str) -> dict[str, Any]:
+        return {"resources": {"requests": {"cpu": cpu}}, **extra}
+
+    spec = {
+        "containers": [container_with_cpu("1"), container_with_cpu("500m")],
+        "initContainers": [container_with_cpu("250m", restartPolicy="Always"), container_with_cpu("2")],
+        "overhead": {"cpu": "100m"},
+    }
+    assert rows.pod_requests({"spec": spec}) == (pytest.approx(2.35), 0.0)
+
+
+def test_node_row_shows_usage_requests_and_capacity() -> None:
+    node = {
+        "metadata": {"name": "w1", "labels": {"node-role.kubernetes.io/control-plane": ""}},
+        "spec": {"unschedulable": True, "taints": [{"key": "a", "value": "b", "effect": "NoSchedule"}]},
+        "status": {
+            "allocatable": {"cpu": "4", "memory": "8Gi", "pods": "110"},
+            "conditions": [{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}],
+        },
+    }
+    running = pod({"phase": "Running", **container(ready=True)}, nodeName="w1")
+    row = rows.node_row(node, [running, pod({"phase": "Succeeded"})], (1.5, 2.0))
+    assert (row["has"], row["asked"], row["uses"]) == (
+        [4.0, 8.0 * 1024**3],
+        [0.25, 1024.0**3],
+        [1.5, 2.0],
+    )
+    assert (row["roles"], row["taints"], row["tone"]) == (["control-plane"], ["a=b:NoSchedule"], "warn")
+    assert (row["why"], row["pods"], row["room"], row["cordoned"]) == ("DiskPressure", 1, 110, True)
+
+
+def test_events_of_both_api_styles_are_sorted_newest_first() -> None:
+    old = {"metadata": {"name": "a"}, "lastTimestamp": "2026-12-21T07:00:00Z", "message": "old", "count": 3}
+    new = {
+        "metadata": {"name": "b"},
+        "eventTime": "2026-12-21T07:30:00.000000Z",
+        "series": {"count": 7, "lastObservedTime": "2026-12-21T07:59:00.000000Z"},
+        "regarding": {"kind": "Pod", "name": "web"},
+        "note": "new",
+        "type": "Warning",
+    }
+    first, second = rows.recent_event_rows([old, new])
+    assert (first["text"], first["count"], first["name"]) == ("new", 7, "web")
+    assert (second["text"], second["count"]) == ("old", 3)
+
+
+def test_alerts_are_sorted_by_severity_and_deduplicated() -> None:
+    crashing = pod({"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})}, nodeName="w1")
+    expiring = {"what": "apiserver.crt on cp1", "ends": NOW + 86400, "renewed": False}
+    renewed = {"what": "kubelet.crt on cp1", "ends": NOW + 86400, "renewed": True}
+    result = alerts.build_alerts(
+        nodes=[],
+        pods=[crashing, {**crashing, "name": "web2"}, pod({"phase": "Pending"})],
+        machines={
+            "w1": {"problem": "", "down": ("kubelet", "kube-proxy")},
+            "w2": {"problem": "", "down": ()},
+        },
+        certificates=[expiring, renewed],
+        backup={"known": True},
+        differences=["w3 is new"],
+        now=NOW,
+    )
+    assert [(alert["tone"], alert["text"]) for alert in result] == [
+        ("bad", "w1: kubelet, kube-proxy are down"),
+        ("bad", "shop/2 pods: CrashLoopBackOff"),
+        ("bad", "apiserver.crt on cp1 expires in 1 days"),
+        ("warn", "shop/web cannot be scheduled"),
+        ("warn", "The cluster has no recorded backup"),
+        ("warn", "w3 is new"),
+    ]
+
+
+def test_failed_pods_do_not_count_towards_a_nodes_requests() -> None:
+    crashing = pod({"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})})
+    evicted = pod({"phase": "Failed", "reason": "Evicted"})
+    row = rows.node_row({"metadata": {"name": "w1"}, "spec": {}}, [crashing, evicted], None)
+    assert (row["pods"], row["asked"]) == (1, [0.25, 1024.0**3])
+
+
+def test_alerts_read_each_pod_a_constant_number_of_times() -> None:
+    reads = 0
+
+    class CountingRow(dict):
+        def __getitem__(self, key):
+            nonlocal reads
+            reads += 1
+            return super().__getitem__(key)
+
+        def __eq__(self, other):
+            return self["name"] == other["name"]
+
+        __hash__ = None
+
+    row = pod({"phase": "Pending"})
+    pending = [CountingRow(row, name=f"p{number}") for number in range(300)]
+    failing = [CountingRow(row, tone="bad", node="w1", namespace=f"n{number}") for number in range(300)]
+    assert len(alerts.build_alerts([], [*pending, *failing], {}, [], {}, [], NOW)) == 301
+    assert reads < 20 * 600
+
+
+def test_unfinished_work_is_an_alert():
+    entry = journal.Entry(kind=journal.REMOVAL, subject="the removal of w2", command="kubeforge remove w2")
+    (alert,) = alerts.build_alerts([], [], {}, [], {}, [], NOW, [entry])
+    assert alert["text"].endswith("Continue it with: kubeforge remove w2")
+
+
+@pytest.mark.parametrize("state", [{"waiting": {"reason": "CrashLoopBackOff"}}, {"running": {}}])
+def test_a_crash_shows_that_it_was_an_oom_kill(state: dict[str, Any]) -> None:
+    status = {"phase": "Running", **container(**state)}
+    status["containerStatuses"][0]["lastState"] = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}
+    row = pod(status, nodeName="w1", containers=[{"name": "c", "resources": {"limits": {"memory": "64Mi"}}}])
+    assert row["why"] == "container c ran out of memory (OOMKilled); its limit is 64Mi"
+    assert [alert["text"].endswith(" after OOMKilled") for alert in alerts._pod_alerts([row])] == [True]
