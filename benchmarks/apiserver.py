@@ -20,8 +20,6 @@ the step.  This script loads the machine too (`cpu_ms client`): compare CPU for 
 disturbs least.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -8,8 +8,6 @@ its pods created by Deployments. It is read in every format, and deleted after t
 then empty, as it is after a test suite. The figures are each process's RSS.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -7,8 +7,6 @@ exist, and with ``--external NAME`` one that is forwarded. Packets are made once
 server, as far as this script does not share its processor.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

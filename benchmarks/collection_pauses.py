@@ -6,8 +6,6 @@ Both hold the 10,000 pods of the realistic data set. They run a full collection 
 every few hours, and log its longest step. The figures are the CPU time of that step, in three collections.
 """
 
-from __future__ import annotations
-
 import re
 import statistics
 import tempfile

@@ -7,8 +7,6 @@ A figure is the server's CPU time for one operation, or its RSS. A ratio below 1
 less. If a group fails, the table has the other groups' rows and the exit code is 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import contextlib
@@ -48,7 +46,7 @@ PROGRAMS = {
 }
 """What a group runs besides the two sides."""
 SIDES = ("ours", "peer")
-Results = dict[str, Any]
+type Results = dict[str, Any]
 """The scale, the client, the machine, the peers' versions, and each side's figures by ``group/row``."""
 
 

@@ -6,8 +6,6 @@ The first run copies `control_plane` to DIRECTORY/pure and DIRECTORY/compiled an
 which needs a C compiler, Python's headers and a few minutes. `compare.py --source` accepts both copies.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

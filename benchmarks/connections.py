@@ -1,7 +1,5 @@
 """A keep-alive connection with little overhead for the load generator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ start the same pods faster on these machines, and what `pod_latency.py --steps b
 control plane's and the kubelet's.  The machines need the services that KubeForge installs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -7,8 +7,6 @@ created. A moment belongs to the innermost function of `PARTS` that is on the st
 share of the server's CPU for each pod. Where nothing matches, the event loop itself is at work.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import collections

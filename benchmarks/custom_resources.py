@@ -8,8 +8,6 @@ default and a rule to a ConfigMap of the same size: requests for each second, la
 the server for each request in milliseconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ Each round is a new cluster. Pods are those of one Deployment on 100 nodes, from
 Running and ready. `calibration_s` is what a loop in pure Python takes then: a busy host shows.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -16,8 +16,6 @@ again.  `leader` is the machine of etcd's leader.  Printed for each turn and as 
 * `ready_again`: seconds from power-on until its API server is ready and its kubelet renews its lease.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -215,7 +213,7 @@ class FailoverRound:
                     await direct_client.raw("GET", "/readyz", timeout=1)
                     if await _lease_renew_time(admin, victim) != renewed:
                         return time.perf_counter()
-                except (rest.Unavailable, errors.StatusError):
+                except rest.Unavailable, errors.StatusError:
                     pass  # not back yet is what is waited for; the deadline tells of anything else
                 await asyncio.sleep(0.2)
 
@@ -254,7 +252,7 @@ async def _measure_lease_failover(
         try:
             if not await _leases_held_by(admin, victim):
                 return time.perf_counter() - powered_off_at
-        except (rest.Unavailable, errors.StatusError):
+        except rest.Unavailable, errors.StatusError:
             pass  # the API is away for a moment; the deadline ends this
         await asyncio.sleep(0.1)
     return limit

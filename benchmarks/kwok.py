@@ -11,8 +11,6 @@ Upstream relies on its clients' rate limits to avoid overload, so after a miss i
 25 %, or --minutes are over. The exit code is 1 if a run ended without a verdict.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import dataclasses

@@ -7,8 +7,6 @@
 `+ check`, the decoding of the result with it. The last column is the size of `managedFields` in the object.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import time
@@ -70,7 +68,7 @@ def managed_fields_size(obj: dict[str, Any]) -> int:
     return len(msgspec.json.encode(obj["metadata"].get("managedFields") or []))
 
 
-Work = Callable[[Any], Awaitable[Any]]
+type Work = Callable[[Any], Awaitable[Any]]
 
 
 async def time_operation(name: str, rounds: int, prepare: Callable[[], Any], work: Work) -> Any:

@@ -5,8 +5,6 @@ each figure, and writes them all as JSON if `--out` is given. Times are in secon
 and memory in MiB unless a name says otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math
@@ -23,7 +21,7 @@ if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))
 TICK = os.sysconf("SC_CLK_TCK")
 PAGE = os.sysconf("SC_PAGE_SIZE")
-Figure = float | int | str
+type Figure = float | int | str
 
 
 def build_argument_parser(doc: str | None, **defaults: object) -> argparse.ArgumentParser:

@@ -6,8 +6,6 @@ Compiles made-up policies and pods as kube-network does, and applies them with n
 its own, as root.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

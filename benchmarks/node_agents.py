@@ -5,8 +5,6 @@ revision and keep only object names, because a thousand nodes' copies would not 
 a separate process, because a real node's Lease does not wait for other nodes' handshakes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -9,8 +9,6 @@ as the upper bound of its histogram bucket (0: under 10 ms); the second client's
 peak memory above what it used before.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import multiprocessing

@@ -1,7 +1,5 @@
 """The expensive requests that `noisy_neighbor.py` sends, and the objects that they need."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random
@@ -20,7 +18,7 @@ JSON = {"Content-Type": "application/json"}
 YAML = {"Content-Type": "application/yaml"}
 PROTOBUF = {"Content-Type": protobuf.MEDIA_TYPE}
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 
 class Request(NamedTuple):

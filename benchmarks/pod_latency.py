@@ -10,8 +10,6 @@ default is the one KubeForge brings to every node.  Everything happens in a name
 removed at the end.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -1,7 +1,5 @@
 """A private API server for the benchmarks, on its own etcd or the embedded datastore."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -11,8 +11,6 @@ once: local machines also share pages with each other, which makes their PSS sma
 makes one SSH connection to each machine and its probe sleeps between two looks at /proc.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -8,8 +8,6 @@ change of a pod. Reads use protobuf, and come from the watch cache. etcd and the
 a small machine they compete with the server. Run it on an otherwise idle machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -20,8 +20,6 @@ Processes are given in percent of a core and MiB. `nodes` is this process, and `
 `lists` counts the watches that had to relist, and `not_ready` the nodes that became NotReady. Both must be 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -9,8 +9,6 @@
 binding, makes nodes named ``bench-*`` and a namespace of its own, and removes both.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -10,8 +10,6 @@ the end how it changed from the first tenth to the last, the changes made, and f
 were more or fewer events than changes (must be 0).  Every loop is bounded by `--minutes`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ Starts an etcd member of its own (Debian package etcd-server; plain HTTP on loop
 and removes it. CPU is that of this process. Disk matters: TMPDIR=/dev/shm shows the software's part.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -27,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from control_plane.apiserver.storage import factory
 from control_plane.apiserver.storage.interface import Store
 
-Step = Callable[[int], Awaitable[Any]]
+type Step = Callable[[int], Awaitable[Any]]
 
 
 def labels_and_fields(obj: dict[str, Any]) -> tuple[Mapping[str, str], Mapping[str, str]]:

@@ -17,8 +17,6 @@ its data. It is deleted at the end if this script created it, unless `--keep` is
 cache in `${XDG_CACHE_HOME:-~/.cache}/kubeforge`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -11,8 +11,6 @@ With --pause, it measures instead how long a pod stands still for a backup and f
 these sizes in GiB. The pod keeps making the same few changes, and its cgroup's state is read every 2 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import collections
 import concurrent.futures

@@ -6,8 +6,6 @@ CPU time and memory are the sums over all workers. The rates only grow with the 
 machine has a free core for each of them, in addition to those for etcd and the clients.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

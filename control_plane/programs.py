@@ -3,8 +3,6 @@
 They are also installed on the admin host, which lacks the libraries of the ``node`` extra.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import importlib

@@ -13,8 +13,6 @@ repeated only if it certainly had no effect. Otherwise its outcome is unknown, a
 Every attempt goes through `Client.send`, where tests can intercept it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum
@@ -23,7 +21,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -46,8 +44,6 @@ _STORES_NOTHING = re.compile(r"^/apis/auth\w+\.k8s\.io/|/serviceaccounts/[^/]+/t
 _EVICTION = re.compile(r"/pods/[^/]+/eviction$")
 _POD_REFUSAL = re.compile(r"more than one PodDisruptionBudget|it is being terminated|denied (the )?request")
 _DELETED = b'{"apiVersion": "v1", "kind": "Status", "status": "Success"}'
-
-_Result = TypeVar("_Result")
 
 
 class Patience(enum.Enum):
@@ -180,16 +176,16 @@ def explaining_errors(client: Client | None = None, doing: str = "", hint: str =
         raise _explain(client, error, doing, hint) from error
 
 
-def run(
+def run[Result](
     target: states.ClusterState | config.ClientConfig,
-    work: Callable[[rest.Client], Awaitable[_Result]],
+    work: Callable[[rest.Client], Awaitable[Result]],
     *,
     doing: str = "",
     hint: str = _HINT,
     patience: Patience = Patience.NORMAL,
     timeout: float | None = None,
     repeatable: bool = False,
-) -> _Result:
+) -> Result:
     """Run `work` with a client, for at most `timeout` seconds. `doing` starts the message of an error.
 
     Work is `repeatable` if it reads what is left to do before it writes. It then starts again after any
@@ -198,7 +194,7 @@ def run(
     Raises: ApiError, errors.StateError.
     """
 
-    async def run_in_session() -> _Result:
+    async def run_in_session() -> Result:
         async with (
             session(target, doing=doing, hint=hint, patience=patience) as api,
             asyncio.timeout(timeout),
@@ -216,7 +212,7 @@ def run(
     return run_coroutine(run_in_session())
 
 
-def run_coroutine(work: Coroutine[Any, Any, _Result]) -> _Result:
+def run_coroutine[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Run work that opens its own `session`, or calls Helm."""
     return asyncio.run(work)
 

@@ -3,8 +3,6 @@
 Our locks are released when we die, so a child that lived on would change machines beside the next run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

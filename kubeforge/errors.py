@@ -22,8 +22,6 @@ The command line prints the message and the hint, never a traceback; that goes i
 | 130 | interrupted |
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

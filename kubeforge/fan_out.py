@@ -9,34 +9,27 @@ One machine's failure does not stop the others. After Ctrl-C no further call sta
 finish first, so that nothing changes a machine after the cluster lock is released.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
-from typing import Generic, TypeVar
 
 MAX_PARALLEL = 64
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
-_Error = TypeVar("_Error", bound=Exception)
-
 
 @dataclasses.dataclass(frozen=True)
-class Outcome(Generic[_Item, _Result, _Error]):
+class Outcome[Item, Result, Error: Exception]:
     """How the call for one item ended."""
 
-    item: _Item
-    error: _Error | None
-    result: Callable[[], _Result]
+    item: Item
+    error: Error | None
+    result: Callable[[], Result]
     """Returns the result, or raises `error`."""
 
 
-def run(
-    function: Callable[[_Item], _Result], items: Iterable[_Item], *, limit: int = MAX_PARALLEL
-) -> list[_Result]:
+def run[Item, Result](
+    function: Callable[[Item], Result], items: Iterable[Item], *, limit: int = MAX_PARALLEL
+) -> list[Result]:
     """Call `function` for up to `limit` items at a time, and return the results in the items' order.
 
     Raises: the error of the first item that failed, after all calls have finished.
@@ -44,14 +37,14 @@ def run(
     return [outcome.result() for outcome in outcomes(function, items, expected=Exception, limit=limit)]
 
 
-def outcomes(
-    function: Callable[[_Item], _Result],
-    items: Iterable[_Item],
+def outcomes[Item, Result, Error: Exception](
+    function: Callable[[Item], Result],
+    items: Iterable[Item],
     *,
-    expected: type[_Error] | tuple[type[_Error], ...],
+    expected: type[Error] | tuple[type[Error], ...],
     limit: int = MAX_PARALLEL,
     read_only: bool = False,
-) -> list[Outcome[_Item, _Result, _Error]]:
+) -> list[Outcome[Item, Result, Error]]:
     """Like `run`, but return each item's result or `expected` error. Other errors are raised.
 
     Ctrl-C does not wait for `read_only` calls, which may block for ever.
@@ -62,7 +55,7 @@ def outcomes(
         futures.wait([call for _, call in calls])
     finally:
         pool.shutdown(wait=not read_only, cancel_futures=True)
-    results: list[Outcome[_Item, _Result, _Error]] = []
+    results: list[Outcome[Item, Result, Error]] = []
     for item, call in calls:
         error = call.exception()
         if error is not None and not isinstance(error, expected):
@@ -72,7 +65,7 @@ def outcomes(
 
 
 @contextlib.contextmanager
-def background(function: Callable[[], _Result]) -> Iterator[futures.Future[_Result]]:
+def background[Result](function: Callable[[], Result]) -> Iterator[futures.Future[Result]]:
     """Call `function` in another thread during the block, whose end waits for it."""
     with futures.ThreadPoolExecutor(1, thread_name_prefix="background") as pool:
         yield pool.submit(function)

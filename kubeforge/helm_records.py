@@ -6,8 +6,6 @@ read differently than we do is rejected.
 Source: helm.sh/helm pkg/storage/driver/util.go: the release as JSON, compressed, in base64.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib

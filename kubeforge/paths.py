@@ -1,7 +1,5 @@
 """Finds the user's directories, and interprets the paths that users write."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

@@ -1,7 +1,5 @@
 """Progress reporting for stages and each machine's current step, callable from any thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol, TextIO
 

@@ -3,8 +3,6 @@
 In a source tree they are siblings of the package; in an installed wheel they are inside it, under `_assets/`.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 from pathlib import Path

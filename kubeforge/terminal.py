@@ -3,8 +3,6 @@
 All output passes through `escape`: the progress reporters, the dashboard, and `cli/output.py` for the rest.
 """
 
-from __future__ import annotations
-
 import re
 
 from kubeforge import vault_values

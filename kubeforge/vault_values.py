@@ -4,8 +4,6 @@
 that is displayed. Code that writes a log, or that cuts or compares text, calls this module first.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import difflib

@@ -13,8 +13,6 @@ that would have finished. Polls get rarer while nothing changes, because they sl
 Tests replace `clock`, so that waits take no real time. Call `waiting.now()`; do not import `clock` itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

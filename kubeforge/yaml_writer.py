@@ -1,7 +1,5 @@
 """Writes YAML for Kubernetes' programs, which take more words for numbers and booleans than PyYAML does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

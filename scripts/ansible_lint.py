@@ -3,8 +3,6 @@
 If that check fails, ansible-lint checks each file as usual, so that it reports the file and the line.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import subprocess

@@ -5,8 +5,6 @@
 The published OpenAPI files omit them, so they come from the definitions in upstream's API server.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

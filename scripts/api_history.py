@@ -7,8 +7,6 @@ no markers for types that it has deleted, so those come from the schemas of kube
 additions.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

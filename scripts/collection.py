@@ -3,8 +3,6 @@
 python -m scripts.collection [DIRECTORY]
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 coverage.py's own table has a row for each of more than a thousand files.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ The pages link to files such as ``../CHANGELOG.md`` by their place in the reposi
 are below ``project/``, and the README is the home page. The hooks also prepare tables for ``docs/site.css``.
 """
 
-from __future__ import annotations
-
 import html
 import itertools
 import posixpath

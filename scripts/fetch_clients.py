@@ -5,8 +5,6 @@
 It writes x86-64 binaries such as `bin/kubectl-1.27` and `bin/helm-3.12`. Each package is 31 to 39 MB.
 """
 
-from __future__ import annotations
-
 import io
 import platform
 import subprocess

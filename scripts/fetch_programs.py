@@ -6,8 +6,6 @@ It needs root. With `CACHE_DIR/programs/RELEASE/bin` first on the PATH, tests us
 each with the release's own C library and other libraries. Delete a release's directory to update it.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

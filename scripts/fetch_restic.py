@@ -3,8 +3,6 @@
 python -m scripts.fetch_restic CACHE_DIR
 """
 
-from __future__ import annotations
-
 import platform
 import sys
 from pathlib import Path

@@ -6,8 +6,6 @@ indirect dependency cannot change a test result.
 Run ``make lock`` after changing a dependency, and periodically to update transitive ones.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import subprocess

@@ -3,8 +3,6 @@
 `make mutate` runs this script. docs/testing.md describes the method.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import shutil

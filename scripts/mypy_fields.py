@@ -1,7 +1,5 @@
 """A mypy plugin that rejects `pod.get("misspelt")`. On its own, mypy checks only `pod["misspelt"]`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from mypy.nodes import StrExpr

@@ -4,8 +4,6 @@ If the environment variable TAG is set, it must be the version's tag. The files 
 the last commit, so files that git ignores, such as a cluster's keys, cannot get into them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Reads each setting's description from the docstring below its field in `kubeforge.config`."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect

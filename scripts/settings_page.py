@@ -3,8 +3,6 @@
 Names, defaults, values and descriptions come from `kubeforge.config`.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import typing

@@ -5,8 +5,6 @@ accepts all that `kubeforge.config.decode` does, such as "6443" for a number, an
 value. Most values therefore also have the type string, with a `pattern`, which applies only to strings.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import json
@@ -23,7 +21,7 @@ from kubeforge.inventory import load, validate, validate_provisioned
 from scripts import settings_descriptions, settings_page
 
 FILE = Path(__file__).parents[1] / "templates/inventory.schema.json"
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 
 _JINJA = r"\{[{%]"
 _TEMPLATE = {"type": "string", "pattern": _JINJA}

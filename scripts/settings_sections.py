@@ -1,7 +1,5 @@
 """The sections of docs/settings.md, and the text around its tables."""
 
-from __future__ import annotations
-
 import msgspec
 
 from kubeforge.config import addons, bgp, cloud, kubelets, local_machines, metal, registries, runtimes, schema

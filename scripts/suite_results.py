@@ -6,8 +6,6 @@ it. So it stays valid when those are committed, and after a rebase that changes 
 Run as a program, it regenerates the table.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import fcntl

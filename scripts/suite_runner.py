@@ -4,8 +4,6 @@ Each suite has its own process group, which gets SIGINT however the run is stopp
 suite's clusters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Reads tests/suites.toml, and decides which variables change what a suite tests."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

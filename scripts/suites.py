@@ -10,8 +10,6 @@ same code are left out unless RERUN is set.
 Usage: suites.py [--continue] SUITE|tier1|tier2|tier3...
 """
 
-from __future__ import annotations
-
 import datetime
 import json
 import os

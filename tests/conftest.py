@@ -1,7 +1,5 @@
 """Which tests may run in parallel processes (see the Makefile), and the Hypothesis settings."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import gc

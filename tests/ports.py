@@ -1,7 +1,5 @@
 """Free TCP ports for servers of tests."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """OpenSSH's own server on loopback, with a client configuration of its own."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import shutil

@@ -10,8 +10,6 @@ A test's own marker decides. Without one, its path does, and a test that needs e
 A parity test that uses the fixture ``upstream`` is in tier 3.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """Admission webhooks and policies for `writes.py`. Each kind applies to the pods of one namespace."""
 
-from __future__ import annotations
-
 import base64
 import collections
 import contextlib

@@ -3,8 +3,6 @@
 The client is not in ``system:masters``, so its requests go through RBAC and API Priority and Fairness.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Sends the load to an API server: with client-go over HTTP/2 if it is built, otherwise over HTTP/1.1."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import subprocess
@@ -52,7 +50,7 @@ class Timing(msgspec.Struct, frozen=True):
     p99: float
 
 
-Send = Callable[[Job], Timing]
+type Send = Callable[[Job], Timing]
 
 
 def get(path: str, accept: str = JSON, encoding: str = "identity") -> Request:

@@ -1,7 +1,5 @@
 """The surroundings of a measured component: an API server, its objects, and private Linux namespaces."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes

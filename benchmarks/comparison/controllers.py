@@ -1,7 +1,5 @@
 """The controller manager with all default controllers. This script reports pods as Ready, like a kubelet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from comparison import cluster

@@ -1,7 +1,5 @@
 """Custom resources for `writes.py`: an operator's large resource, and the Gateway API's HTTPRoute."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Both follow the same private API server and listen on loopback. CoreDNS has the 
 that queries pass through. The stub for forwarded names listens on port 53, so this needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ Each pod has a readiness probe and a service account token. The exec rows are th
 API server, so each side uses its own API server here. ``kubectl cp`` is an exec of ``tar``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 An operation is complete when a connection to the Service's cluster IP arrives at the expected endpoint.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import socket

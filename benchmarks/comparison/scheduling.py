@@ -1,7 +1,5 @@
 """The scheduler fills 500 nodes with four pods each. Then each pod of a higher priority preempts one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from comparison import cluster

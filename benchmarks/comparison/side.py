@@ -1,7 +1,5 @@
 """One side of a comparison, KubeForge or the peer: its program, the selected rows and its figures."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ Built-in objects are updated with protobuf and custom resources with JSON, as cl
 back what the server has stored, with one change, and must result in a new ``resourceVersion``.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 from pathlib import Path

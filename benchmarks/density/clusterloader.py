@@ -4,8 +4,6 @@ The test fills the nodes with one Deployment for every 100 nodes (the saturation
 one-pod Deployments per second (the latency pods), to which the SLO for pod startup applies.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

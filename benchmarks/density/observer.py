@@ -1,7 +1,5 @@
 """Watches the nodes' readiness, and times API calls as a client sees them."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

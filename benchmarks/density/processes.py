@@ -1,7 +1,5 @@
 """Runs one side's whole control plane and KWOK as processes on loopback."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Chooses the cluster sizes in the search for the largest one that meets the SLOs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 #: The search ends when the smallest size that missed is at most this multiple of the largest that held.

@@ -1,7 +1,5 @@
 """Evaluates upstream's SLOs for API calls from the API server's histograms, as ClusterLoader2 does."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """One run of the density test: one side, with one number of nodes."""
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import math

@@ -1,7 +1,5 @@
 """Runs the `kubeforge` command of any checkout, with this checkout's Python packages."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

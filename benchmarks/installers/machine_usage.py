@@ -1,7 +1,5 @@
 """Reads what a whole local machine uses from the host, so that nothing runs on the machine."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Observes when a new cluster starts to work, in the same way for every installer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures each installer on new machines in turn, and reports the ratios."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import functools
@@ -25,8 +23,8 @@ from kubeforge.providers.local import podman_containers
 from tests.e2e import machines
 from tests.support import releases
 
-Installer = KubeadmInstaller | KubeForgeInstaller
-Figures = dict[str, float]
+type Installer = KubeadmInstaller | KubeForgeInstaller
+type Figures = dict[str, float]
 _TIMEOUT_SECONDS = 900
 
 

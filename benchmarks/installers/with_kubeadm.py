@@ -1,7 +1,5 @@
 """Installs a cluster with kubeadm as fast as a script can: over SSH, and on all machines at once."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Installs a cluster with a checkout's `kubeforge up`, on machines that already exist."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ The ``metal`` cloud provider, kube-network and the installer share it. Addresses
 integers. They do not collide, because the lowest IPv6 addresses are never assigned.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ KubeForge's API server allows that in a PUT from the group ``system:masters`` th
 POST, they let an alias share its Service's cluster IPs, so that those keep working while the Service moves.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

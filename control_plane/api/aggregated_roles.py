@@ -6,8 +6,6 @@ an empty apply removes only that manager's own fields.
 Source: k8s.io/kubernetes/pkg/controller/clusterroleaggregation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

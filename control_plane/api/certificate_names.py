@@ -4,12 +4,10 @@ X.520 limits common names to 64 characters, which a kubelet's exceeds once the n
 components, written in Go, accept longer ones, and so do ours.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -17,7 +15,6 @@ from cryptography.x509.oid import NameOID
 
 from control_plane.api import certificate_subjects
 
-_T = TypeVar("_T", bound=x509.ExtensionType)
 #: The last byte of the OID of an extension with no alternative names or no policies, in DER.
 _EMPTY_EXTENSION = re.compile(rb"(?<=\x06\x03\x55\x1d)[\x11\x12\x20](?=(?:\x01\x01\xff)?\x04\x02\x30\x00)")
 _UNASSIGNED_OIDS = {b"\x11": b"\x7d", b"\x12": b"\x7e", b"\x20": b"\x7f"}
@@ -59,7 +56,9 @@ def extensions_of(signed: x509.Certificate | x509.CertificateSigningRequest) -> 
     )
 
 
-def extension_value(signed: x509.Certificate | x509.CertificateSigningRequest, kind: type[_T]) -> _T:
+def extension_value[T: x509.ExtensionType](
+    signed: x509.Certificate | x509.CertificateSigningRequest, kind: type[T]
+) -> T:
     """Returns one extension. Raises: x509.ExtensionNotFound, and what ``extensions_of`` raises."""
     return extensions_of(signed).get_extension_for_class(kind).value
 

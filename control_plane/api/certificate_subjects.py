@@ -10,8 +10,6 @@ adapter for that library's types.
 Source: k8s.io/apiserver/pkg/authentication/request/x509/x509.go (CommonNameUserConversion).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -187,7 +187,7 @@ _decoder: Final = msgspec.json.Decoder()
 
 
 @cache
-def _struct_decoder(definition_name: str) -> "msgspec.json.Decoder[Any]":
+def _struct_decoder(definition_name: str) -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(
         schema.struct_type(definition_name), dec_hook=typecheck.normalize_marker_value
     )
@@ -198,7 +198,7 @@ def _decode_with_struct(data: bytes, definition_name: str, check_duplicates: boo
     schema.zero_fill_counter.count = 0
     try:
         value = _struct_decoder(definition_name).decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     if check_duplicates:
         # A duplicate key leaves fewer colons in the output than in the input. So does an omitted zero value,

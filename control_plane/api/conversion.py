@@ -202,7 +202,7 @@ def _pop_json(annotations: dict[str, str], key: str) -> Any:
     text = annotations.pop(key, "")
     try:
         return _with_json_names(jsontext.decode_leniently(text.encode(errors="replace"))) if text else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

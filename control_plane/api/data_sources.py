@@ -6,8 +6,6 @@ Source: github.com/kubernetes-csi/external-provisioner/pkg/controller/controller
 getSnapshotSource).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

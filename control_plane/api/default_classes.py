@@ -3,13 +3,11 @@
 Source: kubernetes pkg/volume/util/storageclass.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from control_plane.api import meta
-from control_plane.api.meta import ObjectT
+from control_plane.api.meta import Object
 
 _DEFAULT_CLASS_ANNOTATIONS: Final = (
     "storageclass.kubernetes.io/is-default-class",
@@ -17,7 +15,7 @@ _DEFAULT_CLASS_ANNOTATIONS: Final = (
 )
 
 
-def newest_object(candidates: Iterable[ObjectT]) -> ObjectT | None:
+def newest_object[ObjectT: Mapping[str, Any] = Object](candidates: Iterable[ObjectT]) -> ObjectT | None:
     """Returns the most recently created object. Ties are broken by name."""
     sorted_objects = sorted(candidates, key=meta.name_of)
     sorted_objects.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)

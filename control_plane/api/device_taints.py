@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/devicetainteviction (ruleMatchesDevice).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the ports of EndpointSlices, whose numbers the API server does not check."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Quantities are stored in a canonical form, but each family of units has its own:
 stay as they were written. Clients that parse a quantity and print it again change one into the other.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import meta, quantity, schema

@@ -6,8 +6,6 @@ in the same terms. Wording is upstream's, because kubectl and operators match on
 Source: k8s.io/apimachinery/pkg/api/errors/errors.go, pkg/util/validation/field/errors.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 Source: `data/protobuf.json.gz` and `data/go_names.json.gz`, made by `control_plane.api.generate_protobuf`.
 """
 
-from __future__ import annotations
-
 import gzip
 from functools import cache
 from pathlib import Path

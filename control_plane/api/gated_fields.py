@@ -6,8 +6,6 @@ default or is passed to `enable_gates`.
 Source: kubernetes/kubernetes pkg/features/kube_features.go (1.37), the strategies' dropDisabledFields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from typing import Final

@@ -8,8 +8,6 @@ are read from the binary with `go_types`. The tags of the versioned types provid
 Source: kubernetes/kubernetes pkg/apis/*/types.go as linked into kube-apiserver.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re
@@ -38,7 +36,7 @@ _CUSTOM_JSON_TYPES: Final = {
 }
 
 #: The printed name, the JSON name ("" if inlined, "-" if absent), the shape and omitempty.
-Row = tuple[str, str, str, bool]
+type Row = tuple[str, str, str, bool]
 
 
 def build_type_table(program: Path) -> dict[str, list[Row]]:

@@ -10,8 +10,6 @@ Source: k8s.io/api and k8s.io/apimachinery as linked into kubectl; apiextensions
 kube-aggregator, types.go (facts of the wire only).
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re
@@ -112,7 +110,7 @@ EXTRA_TYPE_NAMES = {
 }
 
 #: (JSON name, flags), or (definition, -1) for an inlined struct.
-Row = tuple[str, int]
+type Row = tuple[str, int]
 
 
 def extract_field_numbers(kubectl: Path) -> dict[str, dict[int, Row]]:

@@ -1,7 +1,5 @@
 """Generates `v1.pyi` from the API schema: ``python -m control_plane.api.generate_types``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from control_plane.api import schema

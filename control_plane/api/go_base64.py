@@ -4,8 +4,6 @@ Go skips line breaks, which the ``base64`` command prints, and nothing else. Pyt
 unknown character or none, and some of its versions accept surplus padding.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from typing import Final

@@ -4,8 +4,6 @@ Upstream's StatefulSet and DaemonSet controllers compare a ControllerRevision's 
 template with `&&` came back unescaped, they would take it for a new template and replace every pod.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _ESCAPES: Final = tuple((char.encode(), b"\\u%04x" % ord(char)) for char in "<>&\u2028\u2029")

@@ -5,8 +5,6 @@ Python's ``int`` also accepts whitespace, underscores, non-ASCII digits and numb
 Source: Go's strconv (ParseInt) and fmt.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

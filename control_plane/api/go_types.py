@@ -6,8 +6,6 @@ Go 1.26 and is not stable, so a binary with another layout is rejected.
 Source: internal/abi/type.go (the records), runtime/symtab.go (moduledata), the ELF specification.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from pathlib import Path

@@ -7,8 +7,6 @@ Source: `data/internal.json.gz`, made by `control_plane.api.generate_internal`; 
 values); k8s.io/apimachinery pkg/util/diff.
 """
 
-from __future__ import annotations
-
 import difflib
 import gzip
 import json

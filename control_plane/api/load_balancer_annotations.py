@@ -4,8 +4,6 @@ Source: MetalLB's controller/service.go and internal/allocator, and the annotati
 Cilium's LB IPAM, PureLB and OpenELB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec
@@ -20,7 +18,7 @@ SHARING_KEY = "kubeforge.io/allow-shared-ip"
 
 _KUBE_VIP_ADDRESSES = "kube-vip.io/loadbalancerIPs"
 #: Each row has one load balancer's names for the same annotation. The first one that is set applies.
-Spellings = tuple[tuple[str, ...], ...]
+type Spellings = tuple[tuple[str, ...], ...]
 THIRD_PARTY_ADDRESSES: Spellings = (
     ("metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"),
     (_KUBE_VIP_ADDRESSES,),

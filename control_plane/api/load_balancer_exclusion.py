@@ -3,8 +3,6 @@
 Source: k8s.io/cloud-provider/controllers/service/controller.go (nodeIncludedPredicate).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -4,26 +4,21 @@ A count alone would not bound memory, because thousands of keys could each be a 
 are counted on insertion, so lookups cost nothing extra.
 """
 
-from __future__ import annotations
-
 import functools
 import weakref
 from collections.abc import Callable, Hashable, Iterable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 #: The limits on key characters in one cache: per allowed entry, and in total.
 _MAX_KEY_CHARS_PER_ENTRY: Final = 1024
 _MAX_TOTAL_KEY_CHARS: Final = 4 << 20
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-F = TypeVar("F", bound=Callable[..., Any])
 
 #: Memos, functions with a cache, and other objects with a ``cache_clear`` method.
 _caches: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
 
 
-def register_cache(cache: V) -> V:
+def register_cache[V](cache: V) -> V:
     """Has ``clear_all_caches`` call ``cache.cache_clear()`` for as long as the cache exists."""
     _caches[id(cache)] = cache
     return cache
@@ -46,7 +41,7 @@ def total_key_length(parts: Iterable[object]) -> int:
     return length
 
 
-class Memo(dict[K, V]):
+class Memo[K: Hashable, V](dict[K, V]):
     """A dict that clears itself when it has ``max_entries`` entries or its keys are too large."""
 
     __slots__ = ("__weakref__", "_max_entries", "_total_key_length")
@@ -75,7 +70,7 @@ class Memo(dict[K, V]):
         self.clear()
 
 
-def bounded_cache(max_entries: int) -> Callable[[F], F]:
+def bounded_cache[F: Callable[..., Any]](max_entries: int) -> Callable[[F], F]:
     """Works like ``functools.lru_cache``, with the bounds of a ``Memo``."""
 
     def decorate(function: F) -> F:

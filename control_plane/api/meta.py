@@ -6,28 +6,16 @@ a cache are shared: whoever changes one copies what it changes first (``with_met
 Source: k8s.io/apimachinery/pkg/apis/meta/v1.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, cast
+from typing import Any, NamedTuple, cast
 
 from control_plane.api import memo, v1
 
-Object: TypeAlias = dict[str, Any]
-
-# ObjectT is one of the types in `v1`. Where no annotation names one, it is `Object`.
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    ObjectT = TypeVar("ObjectT", bound=Mapping[str, Any], default=Object)
-else:
-    from typing import TypeVar
-
-    ObjectT = TypeVar("ObjectT")
+type Object = dict[str, Any]
 
 
 class ObjectKey(NamedTuple):
@@ -149,7 +137,7 @@ def new_controller_reference(owner: Mapping[str, Any], kind: GroupVersionKind) -
     }
 
 
-def with_metadata(obj: ObjectT, **fields: Any) -> ObjectT:
+def with_metadata[ObjectT: Mapping[str, Any] = Object](obj: ObjectT, **fields: Any) -> ObjectT:
     """A copy of ``obj`` (two levels deep) whose metadata has ``fields`` set; ``None`` removes a field."""
     meta = dict(obj.get("metadata") or {})
     for key, value in fields.items():
@@ -173,7 +161,9 @@ def is_condition_true(obj: Mapping[str, Any], condition_type: str) -> bool:
     return condition is not None and condition.get("status") == "True"
 
 
-def set_condition(conditions: Iterable[ObjectT], condition: ObjectT, now: datetime) -> list[ObjectT]:
+def set_condition[ObjectT: Mapping[str, Any] = Object](
+    conditions: Iterable[ObjectT], condition: ObjectT, now: datetime
+) -> list[ObjectT]:
     """Conditions with ``condition`` put in; ``lastTransitionTime`` moves only when its status changes.
 
     Source: k8s.io/apimachinery/pkg/api/meta/conditions.go (SetStatusCondition).

@@ -1,7 +1,5 @@
 """Parses the name servers, domains and addresses of DNS settings, for the inventory and for cluster-dns."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -5,8 +5,6 @@ had no such limits, so the API server raises them with `with_increased_limits` w
 is already stored with a larger shape.
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Reads a Node's IPs and pod CIDRs: at most one per IP family, with the primary family first."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import Container, Iterable, Mapping

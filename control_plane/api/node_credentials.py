@@ -5,8 +5,6 @@ entry for each node that was ever removed. The key ``gateways`` of ``kubeforge-m
 may run the gateway, unless all may.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable, Mapping
 
@@ -72,7 +70,7 @@ def _parse_revocation(text: str) -> Revocation:
     state, _, time = text.partition(" ")
     try:
         return Revocation(max(0, int(meta.parse_time(time).timestamp())), state != "replaced")
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return Revocation(0, True)
 
 

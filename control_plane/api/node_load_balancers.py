@@ -5,8 +5,6 @@ Its entries have ipMode Proxy, so that no kube-proxy intercepts traffic for anot
 which any user of the namespace can edit, is not served.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 

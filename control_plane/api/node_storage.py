@@ -1,7 +1,5 @@
 """The names and rules that the local storage driver shares with the scheduler and the installer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import meta

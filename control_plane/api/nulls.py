@@ -3,8 +3,6 @@
 Templates and tools such as Helm write ``null`` for what they do not set.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

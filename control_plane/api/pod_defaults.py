@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/v1/defaults.go, zz_generated.defaults.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Lists the Secrets and ConfigMaps that a pod's spec refers to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api.meta import Object

@@ -4,8 +4,6 @@ Skipping JSON is several times faster than decoding it. ``managedFields``, which
 is passed through as text.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterable, Sequence

@@ -6,8 +6,6 @@ Objects are plain dicts. `protobuf_encoder` and `protobuf_decoder` convert them 
 Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, protobuf.dev/programming-guides/encoding.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable
 from functools import cache, lru_cache

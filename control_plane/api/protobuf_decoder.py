@@ -6,8 +6,6 @@ fields. They are dropped if the field is `omitempty`, as in JSON.
 Source: protobuf.dev/programming-guides/encoding; k8s.io/apimachinery and k8s.io/api, generated.pb.go.
 """
 
-from __future__ import annotations
-
 import base64
 import struct
 from collections.abc import Callable, Iterator
@@ -21,10 +19,10 @@ import msgspec
 from control_plane.api import errors, jsontext, meta, nesting, protobuf_table, schema
 
 #: Decodes a value, given the data, start, end and depth.
-Read = Callable[[bytes, int, int, int], Any]
+type Read = Callable[[bytes, int, int, int], Any]
 #: Stores a field in an object, given the arguments of `Read` or a number.
-_BytesSetter = Callable[[meta.Object, bytes, int, int, int], None]
-_NumberSetter = Callable[[meta.Object, int], None]
+type _BytesSetter = Callable[[meta.Object, bytes, int, int, int], None]
+type _NumberSetter = Callable[[meta.Object, int], None]
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NUMBERS: Final = ("int32", "int64", "bool")
@@ -464,7 +462,7 @@ def _decode_embedded_json(text: bytes) -> Any:
             raise nesting.too_many_containers_error()
     try:
         return _from_json(text)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return _from_json(jsontext.repair_unicode(text))
 
 

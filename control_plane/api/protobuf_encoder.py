@@ -7,8 +7,6 @@ storage, so they are not validated. `protobuf_native.c` must give the same bytes
 Source: protobuf.dev/programming-guides/encoding; k8s.io/apimachinery and k8s.io/api, generated.pb.go.
 """
 
-from __future__ import annotations
-
 import base64
 import struct
 from collections.abc import Callable
@@ -20,7 +18,7 @@ import msgspec
 
 from control_plane.api import go_json, meta, protobuf_table, schema
 
-Encode = Callable[[Any], bytes]
+type Encode = Callable[[Any], bytes]
 
 _MASK: Final = (1 << 64) - 1
 _MAX_CACHED: Final = 64

@@ -4,8 +4,6 @@ The installer puts the library next to this file. Other installations, such as `
 it, and `protobuf_transcoder` then uses the Python encoder.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

@@ -3,8 +3,6 @@
 Every field of 1.37 has a number. A field without one would have no protobuf form.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

@@ -4,8 +4,6 @@
 if there is none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final, TypedDict
@@ -15,7 +13,7 @@ import msgspec
 from control_plane.api import memo, projection, protobuf_encoder, protobuf_native, protobuf_table, schema
 from control_plane.api.protobuf_encoder import Encode
 
-Transcode = Callable[[bytes], bytes]
+type Transcode = Callable[[bytes], bytes]
 
 _typed_dict: Final[Any] = TypedDict
 

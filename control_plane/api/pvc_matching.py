@@ -3,14 +3,12 @@
 Source: k8s.io/component-helpers/storage/volume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, cast
 
 from control_plane.api import quantity, selectors
 from control_plane.api.meta import (
-    ObjectT,
+    Object,
     annotations_of,
     is_deleting,
     labels_of,
@@ -92,7 +90,9 @@ def mismatch_reason(volume: Mapping[str, Any], claim: Mapping[str, Any]) -> str:
     return "incompatible accessMode" if has_same_volume_mode(volume, claim) else "incompatible volumeMode"
 
 
-def available_volumes(claim: Mapping[str, Any], volumes: Iterable[ObjectT]) -> Iterator[ObjectT]:
+def available_volumes[ObjectT: Mapping[str, Any] = Object](
+    claim: Mapping[str, Any], volumes: Iterable[ObjectT]
+) -> Iterator[ObjectT]:
     """Yields the available, unclaimed volumes that match the PVC."""
     selector_object = claim["spec"].get("selector")
     selector = selectors.from_label_selector(selector_object) if selector_object else None
@@ -112,7 +112,9 @@ def size_sort_key(volume: Mapping[str, Any]) -> tuple[int, str]:
     return quantity.value(pv_capacity(volume)), name_of(volume)
 
 
-def find_best_match(claim: Mapping[str, Any], volumes: Iterable[ObjectT]) -> ObjectT | None:
+def find_best_match[ObjectT: Mapping[str, Any] = Object](
+    claim: Mapping[str, Any], volumes: Iterable[ObjectT]
+) -> ObjectT | None:
     """Returns a pre-bound volume, or else the smallest of the matching ones with the fewest access modes.
 
     That keeps shared volumes for the PVCs that need them. Source: findByClaim, findMatchingVolume.
@@ -128,7 +130,9 @@ def find_best_match(claim: Mapping[str, Any], volumes: Iterable[ObjectT]) -> Obj
     )
 
 
-def volume_with_claim_ref(volume: ObjectT, claim: Mapping[str, Any]) -> ObjectT:
+def volume_with_claim_ref[ObjectT: Mapping[str, Any] = Object](
+    volume: ObjectT, claim: Mapping[str, Any]
+) -> ObjectT:
     """The volume with its reference to the claim complete."""
     claim_ref = volume["spec"].get("claimRef") or {}
     if claim_ref.get("uid") == uid_of(claim) and is_claimed_by(volume, claim):

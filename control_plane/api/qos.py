@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/apis/core/v1/helper/qos.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ is in the pod's status.
 Source: k8s.io/dynamic-resource-allocation/resourceclaim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

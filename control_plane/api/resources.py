@@ -4,8 +4,6 @@ The full table of what the API server serves is ``scheme.RESOURCES``; this one i
 need not load the scheme.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import url_paths

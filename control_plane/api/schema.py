@@ -22,7 +22,7 @@ import msgspec
 
 from control_plane.api import field_tags, gated_fields, meta, scheme
 
-Form = Literal[
+type Form = Literal[
     "string", "int32", "int64", "bool", "double", "bytes", "time", "micro_time", "quantity", "int_or_string",
     "any", "object", "list", "map",
 ]  # fmt: skip
@@ -49,7 +49,7 @@ class Type(msgspec.Struct, frozen=True):
     form: Form
     go: str
     definition: str = ""
-    element: "Type | None" = None
+    element: Type | None = None
 
 
 class Field(msgspec.Struct, frozen=True):

@@ -12,13 +12,12 @@ import itertools
 import math
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from control_plane.api import go_numbers, memo, validation_names
 
-_Selector = TypeVar("_Selector", "LabelSelector", "FieldSelector")
 #: An error repeats the key and a long explanation for each invalid value.
 _MAX_REPORTED_KEY_LENGTH: Final = 320
 _MAX_REPORTED_ERRORS: Final = 10
@@ -58,7 +57,7 @@ class Requirement(msgspec.Struct, frozen=True):
     def _matches_numeric_comparison(self, label_value: str | None) -> bool:
         try:
             label_number, right = go_numbers.parse(label_value or ""), go_numbers.parse(self.values[0])
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return False
         return label_number > right if self.operator == "Gt" else label_number < right
 
@@ -214,18 +213,20 @@ EVERYTHING: Final = LabelSelector()
 NOTHING: Final = LabelSelector(nothing=True)
 
 
-def _cache_parser(parse: Callable[[str], _Selector]) -> Callable[[str], _Selector]:
+def _cache_parser[Selector: (LabelSelector, FieldSelector)](
+    parse: Callable[[str], Selector],
+) -> Callable[[str], Selector]:
     """Caches errors too: several stages of a request parse its selector, which may be long."""
 
     @memo.bounded_cache(4096)
-    def parse_or_error(text: str) -> _Selector | str:
+    def parse_or_error(text: str) -> Selector | str:
         try:
             return parse(text)
         except SelectorError as error:
             return str(error)
 
     @functools.wraps(parse)
-    def parse_cached(text: str) -> _Selector:
+    def parse_cached(text: str) -> Selector:
         result = parse_or_error(text)
         if isinstance(result, str):
             raise SelectorError(result)

@@ -6,8 +6,6 @@ custom resources would be pruned.
 Source: k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/{v1,v1beta1}/conversion.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Suggests corrections for misspelled names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -1,7 +1,5 @@
 """Decodes the lists of tolerations in annotations of pods and namespaces, as Go's ``encoding/json`` does."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.api import jsontext, typecheck

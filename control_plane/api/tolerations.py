@@ -3,8 +3,6 @@
 Source: k8s.io/api/core/v1/toleration.go (ToleratesTaint).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -143,7 +143,7 @@ class DuplicateAwareDict(dict[str, Any]):
 
 
 #: An object, and the name and value of a feature-gated field that was dropped from it.
-DisabledField = tuple[meta.Object, str, Any]
+type DisabledField = tuple[meta.Object, str, Any]
 
 
 class TypeMismatchError(Exception):

@@ -5,8 +5,6 @@ Many names come from other users' objects, such as those of owner references, an
 Source: k8s.io/client-go/rest/request.go (Name, Namespace, SubResource), net/url (the escaping of paths).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from urllib.parse import quote

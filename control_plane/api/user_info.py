@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/user.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

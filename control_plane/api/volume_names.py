@@ -4,8 +4,6 @@ Source: kubernetes pkg/volume/csi/csi_attacher.go (getAttachmentName), pkg/volum
 (GetUniqueVolumeName).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any

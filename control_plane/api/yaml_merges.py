@@ -4,8 +4,6 @@
 a later one override a value that the first has inherited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``python -m control_plane.apiserver``, and the entry point ``kube-apiserver``."""
 
-from __future__ import annotations
-
 import sys
 
 from control_plane.apiserver.app import main

@@ -3,8 +3,6 @@
 Source: kubernetes/cmd/kube-apiserver/app/server.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """The descriptions and enumerations of built-in types, which only OpenAPI documents need."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import memo, schema

@@ -3,8 +3,6 @@
 ``kubeforge-dev`` does not depend on ISA-L, so zlib is the fallback.
 """
 
-from __future__ import annotations
-
 import importlib
 import zlib
 from typing import Any, Final, Protocol

@@ -11,8 +11,6 @@ Code in a worker must not use the event loop or change state that other requests
 one step in a worker at a time, so a user's requests wait behind each other and not in front of everybody.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -22,14 +20,10 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Final
 
 from control_plane.api import errors, limits
 from control_plane.component_base import stalls
-
-P = ParamSpec("P")
-S = TypeVar("S")
-T = TypeVar("T")
 
 #: Seconds that paced work runs before other requests get their turn.
 SLICE: Final = 0.003
@@ -160,7 +154,7 @@ async def _reserve_body_bytes(user: str, size: int) -> None:
     task.add_done_callback(queues.release_body_bytes)
 
 
-async def run(function: Callable[P, T], *arguments: P.args, **kwargs: P.kwargs) -> T:
+async def run[**P, T](function: Callable[P, T], *arguments: P.args, **kwargs: P.kwargs) -> T:
     """Calls `function` in a worker if the request is heavy, and inline otherwise."""
     user = _heavy.get()
     if user is not None:
@@ -171,7 +165,9 @@ async def run(function: Callable[P, T], *arguments: P.args, **kwargs: P.kwargs) 
     return function(*arguments, **kwargs)
 
 
-async def offload(user: str, function: Callable[P, T], /, *arguments: P.args, **kwargs: P.kwargs) -> T:
+async def offload[**P, T](
+    user: str, function: Callable[P, T], /, *arguments: P.args, **kwargs: P.kwargs
+) -> T:
     """Calls `function` in a worker, after the earlier steps of the same user."""
     queues = _current_loop_queues()
     request = stalls.requests.get(asyncio.current_task()) or f"a request of user {user!r}"
@@ -203,7 +199,7 @@ async def offload(user: str, function: Callable[P, T], /, *arguments: P.args, **
         del step  # An exception refers to this frame: the cycle would keep the request's objects alive.
 
 
-class _OnLoop(Generic[T]):
+class _OnLoop[T]:
     """Suspends a coroutine under `run_coroutine`, which awaits `work` for it."""
 
     def __init__(self, work: Awaitable[T]) -> None:
@@ -213,12 +209,12 @@ class _OnLoop(Generic[T]):
         return (yield self)
 
 
-def await_on_loop(work: Awaitable[T]) -> Awaitable[T]:
+def await_on_loop[T](work: Awaitable[T]) -> Awaitable[T]:
     """Wraps each await that needs the event loop in a coroutine that may run under `run_coroutine`."""
     return work if asyncio._get_running_loop() is not None else _OnLoop(work)
 
 
-def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
+def run_coroutine[T](coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Like `run`, for a CPU-bound coroutine that only waits through `await_on_loop`."""
     user = _heavy.get()
     if user is not None:
@@ -227,13 +223,13 @@ def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
     return _run_after_pause(pacer, coroutine) if pacer is not None and pacer.is_pause_due else coroutine
 
 
-async def _run_after_pause(pacer: Pacer, coroutine: Coroutine[Any, Any, T]) -> T:
+async def _run_after_pause[T](pacer: Pacer, coroutine: Coroutine[Any, Any, T]) -> T:
     with contextlib.closing(coroutine):  # The request may be cancelled during the pause.
         await pacer.pause()
         return await coroutine
 
 
-async def _run_coroutine_in_worker(user: str, coroutine: Coroutine[Any, Any, T]) -> T:
+async def _run_coroutine_in_worker[T](user: str, coroutine: Coroutine[Any, Any, T]) -> T:
     has_started = False
 
     def step_coroutine(method: Callable[[Any], Any], argument: Any) -> tuple[bool, Any]:
@@ -290,7 +286,7 @@ class Pacer:
         self._slice_deadline = time.monotonic() + SLICE
 
 
-async def paced_map(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
+async def paced_map[S, T](function: Callable[[S], T], items: Iterable[S]) -> list[T]:
     """Maps `function` over `items` in time slices."""
     pacer = Pacer()
     results: list[T] = []

@@ -3,8 +3,6 @@
 Controllers that run in the API server add theirs later.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/version/types.go.
 """
 
-from __future__ import annotations
-
 import platform
 from functools import cache
 

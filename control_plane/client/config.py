@@ -3,8 +3,6 @@
 Source: k8s.io/client-go/tools/clientcmd/api/v1.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from typing import Any

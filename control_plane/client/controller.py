@@ -3,18 +3,15 @@
 Source: controller-runtime's pkg/internal/controller, client-go's work-queue pattern.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
-from typing import Generic
+from collections.abc import Awaitable, Callable, Hashable
 
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.client.own_writes import OwnWrites
 from control_plane.client.rest import Unavailable
-from control_plane.client.workqueue import Key, ShutDown, WorkQueue
+from control_plane.client.workqueue import ShutDown, WorkQueue
 from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
@@ -22,10 +19,10 @@ log = logging.getLogger(__name__)
 _TIME_SLICE = 0.05
 
 #: Returns the seconds after which to requeue the key, or None. An exception causes a retry with backoff.
-Reconcile = Callable[[Key], Awaitable[float | None]]
+type Reconcile[Key] = Callable[[Key], Awaitable[float | None]]
 
 
-class Controller(Generic[Key]):
+class Controller[Key: Hashable]:
     """Runs ``workers`` reconcilers over one queue. ``enqueue`` is what informer handlers call."""
 
     def __init__(

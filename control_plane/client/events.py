@@ -5,15 +5,13 @@ Recording never blocks or fails. Events wait in a bounded queue until ``run`` wr
 Source: k8s.io/client-go/tools/record (event.go, events_cache.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import random
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -39,8 +37,6 @@ _RETRY_SECONDS = 10.0
 #: This leaves room for the output of a probe, and bounds the memory of the queue.
 _MESSAGE_LENGTH = 16 * 1024
 _IDENTITY_FIELDS = ("kind", "namespace", "name", "uid")
-
-_Entry = TypeVar("_Entry")
 
 
 class _StoredEvent(msgspec.Struct):
@@ -235,7 +231,7 @@ class EventRecorder:
         await self._client.create(EVENTS, body)
 
 
-def _drop_oldest_while(cache: OrderedDict[Any, _Entry], is_expired: Callable[[_Entry], bool]) -> None:
+def _drop_oldest_while[Entry](cache: OrderedDict[Any, Entry], is_expired: Callable[[Entry], bool]) -> None:
     while cache and is_expired(next(iter(cache.values()))):
         cache.popitem(last=False)
 

@@ -1,7 +1,5 @@
 """Watches each Gateway API kind once it is served, because not every cluster has all the CRDs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

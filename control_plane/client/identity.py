@@ -4,17 +4,13 @@ An update carries its resourceVersion, and a deletion takes ``uid``. A patch, a 
 memory know only the name, unless they use this module or ``Lister.latest``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, ObjectKey, ObjectT, key_of, name_of, namespace_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, key_of, name_of, namespace_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client
-
-T = TypeVar("T")
 
 
 def patch_for(obj: Mapping[str, Any], patch: Mapping[str, Any]) -> Object:
@@ -27,7 +23,7 @@ def patch_for(obj: Mapping[str, Any], patch: Mapping[str, Any]) -> Object:
     return {**patch, "metadata": {**patch.get("metadata", {}), "uid": uid_of(obj)}}
 
 
-async def reread(
+async def reread[ObjectT: Mapping[str, Any] = Object](
     client: Client, resource: GroupVersionResource, obj: ObjectT, *, subresource: str = ""
 ) -> ObjectT:
     """Returns the current state of the same object.
@@ -43,7 +39,7 @@ async def reread(
     return live_obj
 
 
-class Records(Generic[T]):
+class Records[T]:
     """A value for each object, which an object that is recreated does not inherit."""
 
     def __init__(self) -> None:

@@ -6,19 +6,17 @@ plain functions, called in event order on the loop; they must not change the obj
 Source: k8s.io/client-go/tools/cache (reflector.go, shared_informer.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import contextlib
 import logging
 import random
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Any, Generic, NamedTuple
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from control_plane.api.errors import StatusError, is_gone, is_not_found
-from control_plane.api.meta import ObjectKey, ObjectT, key_of, resource_version_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, key_of, resource_version_of, uid_of
 from control_plane.api.resources import PODS, GroupVersionResource
 from control_plane.client import paused_namespaces
 from control_plane.client.pod_sharing import PodSharing
@@ -45,8 +43,8 @@ _SHORT_WATCH_SECONDS = 1.0
 _PAGE_SIZE = 500
 _UNLISTABLE_SECONDS = 30.0
 
-IndexFunction = Callable[[ObjectT], Iterable[str]]
-Transform = Callable[[Any], Any]
+type IndexFunction[ObjectT = Object] = Callable[[ObjectT], Iterable[str]]
+type Transform = Callable[[Any], Any]
 
 #: All informers of this process.
 INFORMERS: weakref.WeakSet[Informer[Any]] = weakref.WeakSet()
@@ -63,7 +61,7 @@ def set_page_size(size: int) -> None:
     _PAGE_SIZE = size
 
 
-def drop_managed_fields(obj: ObjectT) -> ObjectT:
+def drop_managed_fields[ObjectT: Mapping[str, Any] = Object](obj: ObjectT) -> ObjectT:
     """The default transform: managed fields are large and no component of ours reads them."""
     meta = obj.get("metadata")
     if meta and "managedFields" in meta:
@@ -79,7 +77,7 @@ class Handler(NamedTuple):
     on_delete: Callable[[Any], object] | None
 
 
-class Lister(Generic[ObjectT]):
+class Lister[ObjectT: Mapping[str, Any] = Object]:
     """Synchronous reads from the local copy. Objects are shared: do not change them."""
 
     def __init__(self) -> None:
@@ -166,7 +164,7 @@ class Lister(Generic[ObjectT]):
         return old_obj
 
 
-class Informer(Generic[ObjectT]):
+class Informer[ObjectT: Mapping[str, Any] = Object]:
     """Caches one resource through list and watch, optionally filtered by namespace or selectors.
 
     See ``Client.watch`` for ``skip_routine``, and ``pod_sharing`` for ``share_pod_parts``.
@@ -457,7 +455,7 @@ class SharedInformerFactory:
         self._informers: dict[tuple[GroupVersionResource, str, str, str], Informer[Any]] = {}
         self._task_group: asyncio.TaskGroup | None = None
 
-    def informer(
+    def informer[ObjectT: Mapping[str, Any] = Object](
         self,
         resource: GroupVersionResource,
         *,

@@ -11,8 +11,6 @@ sends no writes once the lease has expired, counted from the start of the last s
 Source: k8s.io/client-go/tools/leaderelection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

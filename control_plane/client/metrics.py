@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientgo).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Watches certificate Secrets and ConfigMaps by name, because a gateway may not read any others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

@@ -6,13 +6,11 @@ that pod yet, would run again. The client reports each write, so a controller on
 Source: the StaleControllerConsistency feature gates, k8s.io/kubernetes/pkg/controller/util/consistency.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
-from collections.abc import Iterator
-from typing import Any, Final, Generic, NamedTuple
+from collections.abc import Hashable, Iterator
+from typing import Any, Final, NamedTuple
 
 from prometheus_client import Counter
 
@@ -21,7 +19,7 @@ from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 from control_plane.client.informer import Informer
 from control_plane.client.responses import Write
-from control_plane.client.workqueue import Key, WorkQueue
+from control_plane.client.workqueue import WorkQueue
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -44,10 +42,10 @@ class _Pending(NamedTuple):
     written_at: float
 
 
-_Target = tuple[GroupVersionResource, ObjectKey]
+type _Target = tuple[GroupVersionResource, ObjectKey]
 
 
-class OwnWrites(Generic[Key]):
+class OwnWrites[Key: Hashable]:
     """The writes of one controller that its informers have not seen, by the key whose sync made them."""
 
     def __init__(self, queue: WorkQueue[Key], clock: Clock) -> None:

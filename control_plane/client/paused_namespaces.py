@@ -5,14 +5,12 @@ afterwards. An informer drops the objects of a paused namespace. Where their abs
 service registers a function in ``stand_ins`` that returns what to keep instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 
 from control_plane.api.meta import Object
 
-StandIn = Callable[[Any], Any]
+type StandIn = Callable[[Any], Any]
 
 #: The reason, by namespace.
 reasons: Final[dict[str, str]] = {}

@@ -4,8 +4,6 @@ This relies on the informers' rule that nobody changes a cached object, because 
 pods too. ``tests/support/cache_mutations.py`` checks the controllers for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

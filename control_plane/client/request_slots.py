@@ -1,7 +1,5 @@
 """Keeps slow requests from using up a limit on concurrent requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,17 +1,13 @@
 """Decodes API server responses into values and errors."""
 
-from __future__ import annotations
-
 import contextlib
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, ObjectKey, is_deleting, metadata, resource_version_of, uid_of
 from control_plane.api.resources import GroupVersionResource
-
-T = TypeVar("T")
 
 
 class Unavailable(Exception):
@@ -70,7 +66,7 @@ LIST: Final = msgspec.json.Decoder(_List)
 EVENT: Final = msgspec.json.Decoder(WatchEvent)
 
 
-def decode_body(decoder: msgspec.json.Decoder[T], data: bytes, request: str) -> T:
+def decode_body[T](decoder: msgspec.json.Decoder[T], data: bytes, request: str) -> T:
     """Decodes a response body. Raises: Unavailable if it is not a Kubernetes response."""
     try:
         return decoder.decode(data)

@@ -7,8 +7,6 @@ in a cluster. A name that cannot be part of a URL raises ``url_paths.InvalidPath
 Source: k8s.io/client-go/rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -21,7 +19,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, ObjectKey, ObjectT, key_of, name_of, namespace_of
+from control_plane.api.meta import Object, ObjectKey, key_of, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import limits, responses, streams
 from control_plane.client.config import ClientConfig
@@ -32,7 +30,7 @@ from control_plane.client.responses import error_from_response as error_from_res
 from control_plane.lib.http.client import Connection, Dial, Pool
 from control_plane.lib.tls import resumption as tls_resumption
 
-PatchType = Literal[
+type PatchType = Literal[
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
     "application/json-patch+json",
@@ -56,8 +54,8 @@ WATCH_SILENCE = 150.0
 #: The characters that need no escaping in a path (RFC 3986), including existing escapes.
 _URL_SAFE_CHARS = "/:@!$&'()*+,;=~%"
 
-Parameters = Mapping[str, str]
-Observer = Callable[[str, str, str, float | None], None]
+type Parameters = Mapping[str, str]
+type Observer = Callable[[str, str, str, float | None], None]
 """Takes the host, method, status or ``<error>``, and seconds (None for failures and watches)."""
 
 observers: list[Observer] = []
@@ -268,7 +266,7 @@ class Client:
             raise error_from_response(status, data)
         raise Unavailable(f"{method} {path}: too many requests")
 
-    async def _request_json(
+    async def _request_json[ObjectT: Mapping[str, Any] = Object](
         self,
         method: str,
         path: str,
@@ -286,7 +284,7 @@ class Client:
         )
         return cast(ObjectT, responses.decode_body(responses.OBJECT, data, f"{method} {path}"))
 
-    async def get(
+    async def get[ObjectT: Mapping[str, Any] = Object](
         self, resource: GroupVersionResource, name: str, namespace: str = "", *, subresource: str = ""
     ) -> ObjectT:
         return await self._request_json("GET", resource.object_path(namespace, name, subresource))
@@ -332,7 +330,7 @@ class Client:
             item.setdefault("kind", resource.kind)
         return ObjectList(items, str(meta.get("resourceVersion") or ""), str(meta.get("continue") or ""))
 
-    async def create(
+    async def create[ObjectT: Mapping[str, Any] = Object](
         self,
         resource: GroupVersionResource,
         obj: Mapping[str, Any],
@@ -351,7 +349,7 @@ class Client:
             _report_write(resource, response, params)
         return response
 
-    async def update(
+    async def update[ObjectT: Mapping[str, Any] = Object](
         self,
         resource: GroupVersionResource,
         obj: Mapping[str, Any],
@@ -365,10 +363,12 @@ class Client:
         _report_write(resource, response, params)
         return response
 
-    async def update_status(self, resource: GroupVersionResource, obj: Mapping[str, Any]) -> ObjectT:
+    async def update_status[ObjectT: Mapping[str, Any] = Object](
+        self, resource: GroupVersionResource, obj: Mapping[str, Any]
+    ) -> ObjectT:
         return await self.update(resource, obj, subresource="status")
 
-    async def patch(
+    async def patch[ObjectT: Mapping[str, Any] = Object](
         self,
         resource: GroupVersionResource,
         name: str,

@@ -7,8 +7,6 @@ requests use HTTP/1.1, which is cheaper per request.
 Source: RFC 9113, section 8.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections import deque

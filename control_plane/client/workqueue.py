@@ -3,28 +3,23 @@
 Source: k8s.io/client-go/util/workqueue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools
 from collections import deque
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from control_plane.client.metrics import QueueMetrics
 from control_plane.lib import tasks
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock, RealClock
 
-Key = TypeVar("Key", bound=Hashable)
-
 
 class ShutDown(Exception):
     """The queue is closed and empty."""
 
 
-class WorkQueue(Generic[Key]):
+class WorkQueue[Key: Hashable]:
     """A queue of keys. One that is added while being processed runs again afterwards.
 
     ``base_delay`` and ``max_delay`` bound the exponential backoff of ``add_rate_limited``, in seconds.

@@ -1,7 +1,5 @@
 """Entry point of cloud-controller-manager."""
 
-from __future__ import annotations
-
 import sys
 
 from control_plane import GIT_VERSION

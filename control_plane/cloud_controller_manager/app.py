@@ -1,7 +1,5 @@
 """Starts the cloud provider and the controllers that it supports."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -27,7 +25,7 @@ log = logging.getLogger(__name__)
 
 NAME = "cloud-controller-manager"
 
-Run = Callable[[], Awaitable[None]]
+type Run = Callable[[], Awaitable[None]]
 
 
 def validate(values: Values) -> None:

@@ -1,7 +1,5 @@
 """The dependencies and options that all cloud controllers share."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.client.events import EventRecorder

@@ -7,8 +7,6 @@ disables its controller.
 Source: k8s.io/cloud-provider/cloud.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal, Protocol, runtime_checkable
 
@@ -16,7 +14,7 @@ import msgspec
 
 from control_plane.api.meta import Object
 
-AddressType = Literal["Hostname", "InternalIP", "ExternalIP", "InternalDNS", "ExternalDNS"]
+type AddressType = Literal["Hostname", "InternalIP", "ExternalIP", "InternalDNS", "ExternalDNS"]
 
 
 class CloudError(Exception):

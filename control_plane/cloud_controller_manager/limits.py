@@ -1,7 +1,5 @@
 """The limits on what Services can ask of the cloud-controller-manager."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Each Service on a shared address is compared with all the others.

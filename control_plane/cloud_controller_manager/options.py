@@ -1,7 +1,5 @@
 """The command line of cloud-controller-manager. Source: k8s.io/cloud-provider/options."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from control_plane.api import suggestions

@@ -4,8 +4,6 @@ A component's ``main`` parses its flags and calls ``run(serve)``. ``serve`` gets
 SIGINT sets, and returns after shutting down. As upstream, a second signal exits immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib
@@ -32,7 +30,7 @@ from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 
-Serve = Callable[[asyncio.Event], Awaitable[None]]
+type Serve = Callable[[asyncio.Event], Awaitable[None]]
 
 TASK_FAILURES: Final = Counter(
     "kubeforge_task_failures_total", "Background tasks that failed unexpectedly. The log names them."

@@ -3,8 +3,6 @@
 Source: the kernel's admin-guide/cgroup-v2, scheduler/sched-bwc and admin-guide/cgroup-v1/memory.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

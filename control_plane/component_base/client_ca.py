@@ -1,7 +1,5 @@
 """Finds the client CAs of a component's TLS connection."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import weakref

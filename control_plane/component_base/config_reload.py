@@ -5,8 +5,6 @@ It polls the file status, which also works with renames, symlinks and network fi
 Source: k8s.io/apiserver/pkg/util/filesystem/watcher.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -15,7 +13,7 @@ from collections.abc import Awaitable, Callable
 #: Seconds between polls.
 INTERVAL = 2.0
 
-Stamp = tuple[int, int, int]
+type Stamp = tuple[int, int, int]
 
 
 def file_stamp(path: str) -> Stamp | None:

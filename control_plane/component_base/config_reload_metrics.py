@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/server/options/{authentication,authorization,encryp
 pkg/admission/plugin/manifest/metrics.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import socket

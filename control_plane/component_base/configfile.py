@@ -5,24 +5,23 @@ An unknown key is rejected with its path and the closest valid name. Unsupported
 Source: k8s.io/component-base/codec, KEP-1198.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from control_plane.api import nulls, suggestions, yamltext
 from control_plane.component_base.flags import UsageError, read_file
 
-T = TypeVar("T", bound=msgspec.Struct)
 _JSON_TYPES = ("", "application/json")
 
 _UNKNOWN = re.compile(r"Object contains unknown field `([^`]*)`(?: - at `\$\.?([^`]*)`)?")
 
 
-def load(path: str, kind: type[T], *, api_version: str, name: str, flag: str = "config") -> T:
+def load[T: msgspec.Struct](
+    path: str, kind: type[T], *, api_version: str, name: str, flag: str = "config"
+) -> T:
     """Reads a configuration file of one kind.
 
     Args:
@@ -70,7 +69,7 @@ def strip_type_meta(
     return {key: value for key, value in document.items() if key not in ("apiVersion", "kind")}
 
 
-def decode(body: dict[str, Any], kind: type[T], source: str) -> T:
+def decode[T: msgspec.Struct](body: dict[str, Any], kind: type[T], source: str) -> T:
     """Strictly converts a parsed document to a struct. A null field counts as omitted."""
     try:
         return msgspec.convert(nulls.drop_null_fields(body, kind), kind)

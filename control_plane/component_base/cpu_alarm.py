@@ -3,8 +3,6 @@
 Source: clock_nanosleep(2).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import threading

@@ -3,8 +3,6 @@
 Source: net/http/pprof, k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.go}.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -30,7 +28,7 @@ _PROFILES: Final = {
 }
 _DEFAULT_SECONDS: Final = 30.0
 
-Query = Mapping[str, Sequence[str]]
+type Query = Mapping[str, Sequence[str]]
 
 
 class DebugResponse(msgspec.Struct, frozen=True):

@@ -7,8 +7,6 @@ SubjectAccessReviews check permissions. As upstream, results are cached: tokens 
 Source: k8s.io/apiserver/pkg/server/options (authentication.go, authorization.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

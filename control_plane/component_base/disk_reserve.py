@@ -1,7 +1,5 @@
 """How much a service may write to a disk without making this machine's kubelet evict pods."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os
@@ -70,7 +68,7 @@ def _thresholds(kubelet_config: str) -> tuple[tuple[str, str], ...]:
     """Without a readable configuration, the kubelet's defaults are assumed."""
     try:
         return _parse(Path(kubelet_config).read_text())
-    except (OSError, ValueError, AttributeError, yaml.YAMLError):
+    except OSError, ValueError, AttributeError, yaml.YAMLError:
         return _parse("{}")
 
 

@@ -8,8 +8,6 @@ slice alone.
 If the Service is given a selector, the instances stand by: they are ready only while it has no ready pod.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

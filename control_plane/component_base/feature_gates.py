@@ -7,8 +7,6 @@ Source: kubernetes/pkg/features/kube_features.go, k8s.io/apiserver/pkg/features,
 k8s.io/component-base/logs/api/v1/kube_features.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

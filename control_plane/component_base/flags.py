@@ -6,8 +6,6 @@ effect, or restricted to certain values. ``FlagSet.parse`` returns typed ``Value
 Source: k8s.io/component-base/cli/flag, github.com/spf13/pflag.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys
@@ -20,7 +18,7 @@ from control_plane.api import suggestions
 from control_plane.component_base.feature_gates import Gates
 from control_plane.lib.duration import format_duration, parse_duration
 
-FlagType = Literal["string", "bool", "int", "float", "duration", "strings", "map", "pairs"]
+type FlagType = Literal["string", "bool", "int", "float", "duration", "strings", "map", "pairs"]
 
 
 class UsageError(Exception):

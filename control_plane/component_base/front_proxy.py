@@ -1,7 +1,5 @@
 """Request header authentication. It is separate so that only its users import ``cryptography``."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping, Sequence
 

@@ -5,8 +5,6 @@ part of no cycle. This module finds the other objects in small steps, and collec
 any subset is safe, because it keeps whatever the rest refers to.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import ctypes

@@ -5,8 +5,6 @@ frozen as soon as examining them takes long, and later collections skip them. Re
 frozen object. Only a frozen reference cycle has to wait for ``frozen_cycles``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import time

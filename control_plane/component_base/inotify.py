@@ -3,8 +3,6 @@
 Source: inotify(7), linux/inotify.h.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

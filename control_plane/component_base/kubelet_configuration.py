@@ -7,8 +7,6 @@ value.
 Source: k8s.io/kubelet/config/v1beta1/types.go, kubernetes pkg/kubelet/apis/config/v1beta1/defaults.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal
@@ -26,7 +24,7 @@ class Duration(float):
     """Seconds, written as Go durations."""
 
 
-PullPolicy = Literal[
+type PullPolicy = Literal[
     "NeverVerify", "NeverVerifyPreloadedImages", "NeverVerifyAllowlistedImages", "AlwaysVerify"
 ]
 
@@ -120,7 +118,7 @@ class Tracing(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields
     sampling_rate_per_million: int = 0
 
 
-Enforcement = Literal[
+type Enforcement = Literal[
     "none",
     "pods",
     "system-reserved",

@@ -4,8 +4,6 @@ Source: k8s.io/controller-manager/app, cmd/kube-controller-manager/app/controlle
 k8s.io/client-go/tools/leaderelection/healthzadaptor.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -25,7 +23,7 @@ from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib import tasks
 
 #: The leader's work, which runs until it is cancelled.
-Work = Callable[[Client], Awaitable[None]]
+type Work = Callable[[Client], Awaitable[None]]
 #: Seconds after its lease expires before a leader is reported as unhealthy.
 _LEASE_EXPIRY_TOLERANCE_SECONDS: Final = 20.0
 

@@ -4,8 +4,6 @@ Verbosity follows upstream: ``--v=2`` is the usual level, ``v(level)`` guards co
 Source: k8s.io/klog/v2, k8s.io/component-base/logs.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import logging
 import os

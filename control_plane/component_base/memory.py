@@ -5,8 +5,6 @@ caches gained during a burst are spread over all arenas, so a few megabytes of t
 The C library also keeps free memory until it is asked to return it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -4,8 +4,6 @@ Nothing is guessed from the stack or from the largest object, because whatever h
 memory runs out may belong to a bystander.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ objects have filled the memory twice, the next process pauses it (``client.pause
 the pause is over, the service restarts to try again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import logging

@@ -4,8 +4,6 @@ prometheus_client collects them. Its own renderer is in the module with its HTTP
 services do not import (``lib/metrics/core_import.py``).
 """
 
-from __future__ import annotations
-
 import functools
 import platform
 import re

@@ -7,8 +7,6 @@ reads only that table, so a script is repeated with such an ending after a crash
 Source: nftables 1.0.6, src/cache.c (nft_cache_evaluate).
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import secrets

@@ -6,8 +6,6 @@ queues these messages before that process exits, so our own changes are recogniz
 Source: linux/netfilter/nfnetlink.h, nf_tables.h, net/netlink/af_netlink.c (netlink_autobind).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

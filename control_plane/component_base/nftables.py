@@ -6,8 +6,6 @@ depend on the size of the table.
 Source: nft(8).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

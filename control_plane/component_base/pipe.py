@@ -3,8 +3,6 @@
 As with a socket, data is delivered in a later loop iteration, so neither side is re-entered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

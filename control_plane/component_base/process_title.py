@@ -4,8 +4,6 @@ Tools such as ``pidof``, and checks written for upstream's binaries, read only t
 /usr/bin/kubelet``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

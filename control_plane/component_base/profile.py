@@ -6,8 +6,6 @@ For a CPU profile, a thread samples all other stacks 100 times a second. The out
 Source: github.com/google/pprof/proto/profile.proto, net/http/pprof.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import gzip
@@ -31,8 +29,8 @@ _FRAMES = ("cr_frame", "gi_frame", "ag_frame")
 _AWAITED = ("cr_await", "gi_yieldfrom", "ag_await")
 
 #: From the outermost call inwards: function, file, line of the function, line of the call.
-Frame = tuple[str, str, int, int]
-Stack = tuple[Frame, ...]
+type Frame = tuple[str, str, int, int]
+type Stack = tuple[Frame, ...]
 
 
 def sample_stacks(seconds: float, *, interval: float = INTERVAL) -> tuple[Counter[Stack], float]:

@@ -3,8 +3,6 @@
 Anybody can cause these lines, so their number and length are limited.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/options (serving.go, authentication.go, authorization.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from pathlib import Path

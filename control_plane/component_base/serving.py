@@ -6,8 +6,6 @@
 Source: k8s.io/apiserver/pkg/server/healthz, pkg/server/options/serving_with_loopback.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ipaddress
@@ -38,9 +36,9 @@ _PATHS = ("/configz", "/healthz", "/livez", "/metrics", "/readyz")
 _SESSIONS = 64
 
 #: Returns an error message, or an empty string if healthy.
-Check = Callable[[], Awaitable[str] | str]
+type Check = Callable[[], Awaitable[str] | str]
 #: Returns additional metrics. The result is iterated in another thread.
-MetricsCollector = Callable[[], Iterable[Metric]]
+type MetricsCollector = Callable[[], Iterable[Metric]]
 
 
 def generate_self_signed_certificate(host: str) -> tuple[bytes, bytes]:

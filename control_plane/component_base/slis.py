@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/metrics/prometheus/slis.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric

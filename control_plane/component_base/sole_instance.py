@@ -4,8 +4,6 @@ Such a service has no rival, so it renews its Leases rarely, which spares the ma
 them, so a second instance is safe even while this setting is outdated. It only takes over later.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -5,8 +5,6 @@ records what the loop and the worker threads are doing; the timer logs that when
 quiet service both wake rarely, and ``cpu_alarm`` calls them as soon as the loop has work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ It uses `subprocess`, which calls vfork. The event loop's fork copies all page t
 most commands.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

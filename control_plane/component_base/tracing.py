@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/tracing, KEP-647.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 Source: KEP-4827, KEP-4828, k8s.io/apiserver/pkg/server/{statusz,flagz}.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import random

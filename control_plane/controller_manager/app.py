@@ -1,7 +1,5 @@
 """Starts kube-controller-manager: the health server, leader election and the controllers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

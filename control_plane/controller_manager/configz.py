@@ -3,8 +3,6 @@
 Source: k8s.io/kube-controller-manager/config/v1alpha1/types.go, cmd/kube-controller-manager/app/options.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """The dependencies that controllers share: client, informers, Event recorders, clock and options."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec
@@ -109,4 +107,4 @@ class ControllerContext:
 
 
 #: Builds a controller, registers its informers and returns its run function.
-Factory = Callable[[ControllerContext], Callable[[], Awaitable[None]]]
+type Factory = Callable[[ControllerContext], Callable[[], Awaitable[None]]]

@@ -6,8 +6,6 @@ informers for the remaining resources.
 Source: k8s.io/kubernetes/cmd/kube-controller-manager/names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

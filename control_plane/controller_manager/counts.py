@@ -1,7 +1,5 @@
 """Reads the counts that controllers keep in annotations and names, which users can edit."""
 
-from __future__ import annotations
-
 from control_plane.api import go_numbers
 
 

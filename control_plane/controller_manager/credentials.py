@@ -6,8 +6,6 @@ come from the role ``system:controller:<account>``, and the audit log shows whic
 Source: k8s.io/controller-manager/pkg/clientbuilder/client_builder_dynamic.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found

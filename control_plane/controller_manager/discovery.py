@@ -4,8 +4,6 @@ Source: k8s.io/client-go/discovery (ServerPreferredResources), as the garbage co
 controller use it.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgspec

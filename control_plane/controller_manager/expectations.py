@@ -6,16 +6,11 @@ minutes so that a lost event cannot block a controller forever.
 Source: k8s.io/kubernetes/pkg/controller/controller_utils.go (UIDTrackingControllerExpectations).
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
-from typing import Generic, TypeVar
 
 import msgspec
 
 from control_plane.lib.clock import Clock
-
-Key = TypeVar("Key", bound=Hashable)
 
 _EXPIRY = 300.0
 
@@ -27,7 +22,7 @@ class _Expected(msgspec.Struct):
     owner_uid: str
 
 
-class Expectations(Generic[Key]):
+class Expectations[Key: Hashable]:
     """For each owner, the number of pending creations and the UIDs of pending deletions.
 
     An owner with another ``owner_uid`` starts afresh, because it never observes the pods of the old one.

@@ -4,8 +4,6 @@ Python returns memory in arenas of 1 MiB and cannot move objects. After a large 
 long-lived objects are spread over all arenas, so nothing else returns them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

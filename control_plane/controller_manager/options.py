@@ -1,7 +1,5 @@
 """Converts the flags of kube-controller-manager into controller options."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.client.config import ClientConfig

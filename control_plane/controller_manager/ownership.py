@@ -6,16 +6,14 @@ claim their objects at the start of a reconciliation.
 Source: k8s.io/kubernetes/pkg/controller/controller_ref_manager.go, resolveControllerRef of each controller.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterator
-from typing import Generic, TypeAlias, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 from control_plane.api import selectors, v1
 from control_plane.api.meta import (
     GroupVersionKind,
+    Object,
     ObjectKey,
-    ObjectT,
     controller_of,
     key_of,
     labels_of,
@@ -29,15 +27,14 @@ from control_plane.controller_manager.pod_adoption import RefManager
 from control_plane.controller_manager.pods import OWNER_INDEX, index_by_controller, owner_index_key
 
 #: The kinds that claim objects with a label selector.
-Workload: TypeAlias = v1.Deployment | v1.ReplicaSet | v1.StatefulSet | v1.DaemonSet | v1.Job
-OwnerT = TypeVar("OwnerT", bound=Workload)
+type Workload = v1.Deployment | v1.ReplicaSet | v1.StatefulSet | v1.DaemonSet | v1.Job
 
 
 def selector_of(owner: Workload) -> selectors.LabelSelector:
     return selectors.from_label_selector(owner["spec"].get("selector"))
 
 
-class Ownership(Generic[OwnerT, ObjectT]):
+class Ownership[OwnerT: Workload, ObjectT: Mapping[str, Any] = Object]:
     """Resolves ownership between one kind of owner and one kind of object from the caches.
 
     ``kind`` is the owners' kind. ``select`` reads an owner's selector, for kinds with another format.

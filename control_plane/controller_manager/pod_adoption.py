@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/controller_ref_manager.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
@@ -13,7 +11,6 @@ from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
-    ObjectT,
     controller_of,
     is_deleting,
     labels_of,
@@ -58,7 +55,7 @@ class RefManager:
         self._finalizer = finalizer
         self._can_adopt: bool | None = None
 
-    async def claim_objects(
+    async def claim_objects[ObjectT: Mapping[str, Any] = Object](
         self, objects: Iterable[ObjectT], also: Callable[[ObjectT], bool] | None = None
     ) -> list[ObjectT]:
         """The objects that belong to the owner after adoption and release."""
@@ -81,7 +78,7 @@ class RefManager:
                 claimed_objects.append(adopted_obj)
         return claimed_objects
 
-    async def _adopt(self, obj: ObjectT) -> ObjectT | None:
+    async def _adopt[ObjectT: Mapping[str, Any] = Object](self, obj: ObjectT) -> ObjectT | None:
         """Adopts the object and returns it, or None if it has been deleted.
 
         Raises: StatusError 409 if the owner has been deleted, so that it does not replace the orphan either.
@@ -105,7 +102,7 @@ class RefManager:
                 return None
             raise
 
-    async def _release(self, obj: ObjectT) -> None:
+    async def _release[ObjectT: Mapping[str, Any] = Object](self, obj: ObjectT) -> None:
         meta = {"uid": uid_of(obj), "ownerReferences": [remove_owner_patch(uid_of(self._owner))]}
         if self._finalizer:
             meta["$deleteFromPrimitiveList/finalizers"] = [self._finalizer]
@@ -115,7 +112,9 @@ class RefManager:
             if error.code not in (404, 409, 422):
                 raise
 
-    async def _patch_metadata(self, obj: ObjectT, meta: Mapping[str, Any]) -> ObjectT:
+    async def _patch_metadata[ObjectT: Mapping[str, Any] = Object](
+        self, obj: ObjectT, meta: Mapping[str, Any]
+    ) -> ObjectT:
         """Patches metadata with a strategic merge, which preserves changes that the cache lacks."""
         return await self._client.patch(
             self._resource, name_of(obj), {"metadata": meta}, namespace_of(obj), patch_type=STRATEGIC

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/controller_utils.go, pkg/api/v1/pod/util.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Prints a label selector for conditions and Events, as upstream's controllers do."""
 
-from __future__ import annotations
-
 from control_plane.api import v1
 
 

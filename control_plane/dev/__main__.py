@@ -1,7 +1,5 @@
 """Entry point of ``python -m control_plane.dev``."""
 
-from __future__ import annotations
-
 import sys
 
 from control_plane.dev.app import main

@@ -1,7 +1,5 @@
 """Starts the development cluster from its flags and reports when it is ready."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -3,8 +3,6 @@
 All components share one event loop and call the API server in-process. There is no leader election.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

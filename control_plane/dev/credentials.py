@@ -3,8 +3,6 @@
 All keys use elliptic curves, because generating one takes only microseconds.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Iterable

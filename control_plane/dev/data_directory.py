@@ -4,8 +4,6 @@ A killed process leaves its temporary directory behind. The next process sees th
 it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

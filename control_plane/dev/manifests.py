@@ -1,7 +1,5 @@
 """Applies the cluster's initial manifests, like ``kubectl apply --server-side``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 Like upstream's metrics-server, it is reached through the aggregation layer. It shares the kubelet port.
 """
 
-from __future__ import annotations
-
 import base64
 
 from control_plane.api import errors

@@ -1,7 +1,5 @@
 """The command line of ``python -m control_plane.dev``."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,7 +9,9 @@ import msgspec
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, read_file
 from control_plane.dev import manifests, users
+from control_plane.dev.manifests import Manifest
 from control_plane.dev.simulation import behaviour, nodes
+from control_plane.dev.users import User
 
 COMMAND = "kubeforge-dev"
 NODES_LIMIT = 1000
@@ -65,7 +65,7 @@ FLAGS = (
 )
 FLAG_SET = FlagSet(COMMAND, FLAGS)
 
-Routes = Mapping[tuple[str, str], tuple[str, int]]
+type Routes = Mapping[tuple[str, str], tuple[str, int]]
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,8 +75,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     machines: tuple[nodes.Machine, ...]
     rules: tuple[behaviour.Rule, ...]
     routes: Routes
-    users: tuple[users.User, ...]
-    manifests: tuple[manifests.Manifest, ...]
+    users: tuple[User, ...]
+    manifests: tuple[Manifest, ...]
 
 
 def check(values: Values) -> Settings:

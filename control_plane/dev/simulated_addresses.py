@@ -4,8 +4,6 @@ Nothing listens on a simulated Service, pod or node. But this computer may route
 cluster, for example over a VPN, which would then get webhook calls with their objects.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator
 

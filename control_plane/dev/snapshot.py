@@ -4,8 +4,6 @@ A real cluster's keys are unavailable, so its encrypted objects and signed token
 and aggregated APIs without a running server, because they would make every write fail.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sqlite3

@@ -4,8 +4,6 @@ A user is written as ``ana=view`` or ``ci:builders=edit@team-a``: a name, option
 an optional namespace. A user without a role has only the permissions that the manifests grant.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -5,8 +5,6 @@ All times are in seconds. Callers add jitter where they need it.
 Source: k8s.io/client-go/util/flowcontrol/backoff.go, k8s.io/apimachinery/pkg/util/wait/backoff.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from typing import Final
 

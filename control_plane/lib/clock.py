@@ -1,7 +1,5 @@
 """Injectable clocks, so that tests and simulations control time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

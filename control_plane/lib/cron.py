@@ -7,8 +7,6 @@ repeated in autumn occurs twice. The error messages appear in API responses, so 
 Source: github.com/robfig/cron/v3 (ParseStandard, SpecSchedule.Next).
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, tzinfo
 
 import msgspec
@@ -124,7 +122,7 @@ def _load_time_zone(name: str) -> tzinfo:
 
     try:
         return zoneinfo.ZoneInfo(name or "UTC")
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError(f"provided bad location {name}: unknown time zone {name}") from None
 
 

@@ -4,8 +4,6 @@ That package matches keys to fields in any case, and takes ``null`` for an omitt
 both without knowing, because nothing tells them. The Kubernetes API itself is case-sensitive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Quotes text as Go's ``%q`` does, for messages and files that must match upstream's."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Descriptors of memory and processes, also in a Python that was built for an old glibc, as conda's is."""
 
-from __future__ import annotations
-
 import os
 
 #: The system call has this number on every architecture. glibc has a function for it only since 2.36.

@@ -4,8 +4,6 @@ The process reads a `Request` line and responds with a `Message` once it is isol
 `SnapshotHeader` line and the snapshot, and writes `Message` lines until one has a report or an error.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal
 
 import msgspec
@@ -17,7 +15,7 @@ MAX_OBJECT_BYTES: Final = 1 << 30
 """The stored size of all objects together, without Events."""
 MAX_CONTROLLER_SECONDS: Final = 900.0
 
-Severity = Literal["destructive", "change", "not-rehearsed"]
+type Severity = Literal["destructive", "change", "not-rehearsed"]
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):

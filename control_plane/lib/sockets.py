@@ -3,15 +3,13 @@
 Source: tcp(7); tcp(4) of macOS, where the time until the first probe is TCP_KEEPALIVE.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 
 class Abortable(Protocol):
@@ -20,9 +18,7 @@ class Abortable(Protocol):
     def abort(self) -> None: ...
 
 
-_ProtocolT = TypeVar("_ProtocolT", bound=Abortable)
-
-DialGuard = Callable[[str, str, int], None]
+type DialGuard = Callable[[str, str, int], None]
 """Raises OSError to forbid a connection. It gets the host, a resolved address and the port. It is also called
 with an empty address before the host is looked up."""
 _guards: list[DialGuard] = []
@@ -52,7 +48,9 @@ async def resolve(host: str, port: int) -> list[tuple[socket.AddressFamily, Any]
     return [(entry[0], entry[4]) for entry in entries]
 
 
-async def connect(protocol_factory: Callable[[], _ProtocolT], **arguments: Any) -> _ProtocolT:
+async def connect[ProtocolT: Abortable](
+    protocol_factory: Callable[[], ProtocolT], **arguments: Any
+) -> ProtocolT:
     """Calls ``create_connection`` without leaking the connection on cancellation.
 
     If the loop's call is cancelled just as the TLS handshake completes, the connection stays open, and the
@@ -76,8 +74,10 @@ async def connect(protocol_factory: Callable[[], _ProtocolT], **arguments: Any) 
     return await _connect(protocol_factory, {**arguments, "host": last_host})
 
 
-async def _connect(protocol_factory: Callable[[], _ProtocolT], arguments: dict[str, Any]) -> _ProtocolT:
-    created_protocols: list[_ProtocolT] = []
+async def _connect[ProtocolT: Abortable](
+    protocol_factory: Callable[[], ProtocolT], arguments: dict[str, Any]
+) -> ProtocolT:
+    created_protocols: list[ProtocolT] = []
 
     def create_and_record_protocol() -> asyncio.BaseProtocol:
         created_protocols.append(protocol_factory())

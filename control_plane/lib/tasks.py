@@ -11,14 +11,12 @@
 The linter forbids `create_task` and `ensure_future` elsewhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock, RealClock
@@ -28,7 +26,6 @@ log = logging.getLogger(__name__)
 #: How long a cancelled task may take to stop.
 STOPPING_SECONDS = 30.0
 
-T = TypeVar("T")
 count_failure: Callable[[], None] = lambda: None  # noqa: E731 - `component_base.app` replaces it
 """The admin host uses this module too, and has no metrics."""
 _FIRST_PAUSE: Final = 1.0
@@ -59,7 +56,7 @@ async def run_with_restarts(name: str, loop: Callable[[], Awaitable[None]], cloc
             # Each attempt has its own task, so that its cancellation is not taken for the owner's.
             await start_awaited(name, loop())
             return
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             # A loop also gets a CancelledError from awaiting something that another task has cancelled.
             if owner.cancelling() > cancellations:
                 raise
@@ -72,7 +69,7 @@ async def run_with_restarts(name: str, loop: Callable[[], Awaitable[None]], cloc
         failures += 1
 
 
-def start_job(
+def start_job[T](
     name: str, job: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop | None = None
 ) -> asyncio.Task[T]:
     """Starts work that ends by itself, or that its owner starts again when it is needed.
@@ -90,7 +87,7 @@ def _report_failure(task: asyncio.Task[Any]) -> None:
         log.error("%s failed", task.get_name(), exc_info=error)
 
 
-def start_awaited(name: str, work: Awaitable[T]) -> asyncio.Task[T]:
+def start_awaited[T](name: str, work: Awaitable[T]) -> asyncio.Task[T]:
     """Starts work whose result or error the caller takes."""
     task: asyncio.Task[T] = asyncio.ensure_future(work)
     if isinstance(task, asyncio.Task):
@@ -98,7 +95,7 @@ def start_awaited(name: str, work: Awaitable[T]) -> asyncio.Task[T]:
     return task
 
 
-def start_shared(name: str, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def start_shared[T](name: str, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Starts work that several callers await through `asyncio.shield`, and that all of them may leave."""
     task = asyncio.create_task(work, name=name)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -130,7 +127,7 @@ async def stop(*tasks: asyncio.Future[Any] | None) -> None:
     await asyncio.gather(*running, return_exceptions=True)
 
 
-async def run_with_cancel_grace(work: Coroutine[Any, Any, T], seconds: float) -> T:
+async def run_with_cancel_grace[T](work: Coroutine[Any, Any, T], seconds: float) -> T:
     """Awaits ``work``. On cancellation, gives it up to ``seconds`` to finish first."""
     task = asyncio.ensure_future(work)
     try:
@@ -179,7 +176,7 @@ class IsolatingTaskGroup(asyncio.TaskGroup):
                 task.cancel()
 
 
-async def _log_failure(operation: Coroutine[Any, Any, T], name: str) -> T | None:
+async def _log_failure[T](operation: Coroutine[Any, Any, T], name: str) -> T | None:
     try:
         return await operation
     except Exception:

@@ -1,7 +1,5 @@
 """Starts kube-scheduler: the health server, leader election and the scheduling loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

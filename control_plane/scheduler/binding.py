@@ -7,8 +7,6 @@ or permit plugins, and during a slow request.
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (assume, bindingCycle, handleSchedulingFailure).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -162,7 +160,7 @@ class Binder:
                     seconds = arguments.dynamic_resources.binding_timeout_seconds
                     await self._device_binder.bind(devices, info, is_still_assumed_on_node, seconds)
             await tasks.first(self._run_permit_plugins(info, node), abandoned_event.wait())
-        except (VolumesNotBound, DevicesNotBound):
+        except VolumesNotBound, DevicesNotBound:
             if is_still_assumed_on_node():
                 raise
         finally:

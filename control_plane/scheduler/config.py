@@ -5,8 +5,6 @@ Unsupported plugins are rejected by name. Settings that have no effect here are 
 Source: k8s.io/kube-scheduler/config/v1, kubernetes/pkg/scheduler/apis/config.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Source: k8s.io/kube-scheduler/config/v1 (types.go), k8s.io/kubernetes/pkg/schedu
 (v1/defaults.go, validation/validation.go), k8s.io/component-base/config/validation.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ Source: k8s.io/kube-scheduler/config/v1, k8s.io/kubernetes/pkg/scheduler/apis/co
 default_plugins.go).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

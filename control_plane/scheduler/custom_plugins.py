@@ -6,8 +6,6 @@ one scheduling attempt or discards the plugin's scores, but never stops the sche
 Source: docs/scheduler-plugins.md.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import sys
@@ -20,7 +18,7 @@ from control_plane.component_base.flags import UsageError
 
 GROUP: Final = "kubeforge.scheduler"
 
-Point = Literal["filter", "score", "permit"]
+type Point = Literal["filter", "score", "permit"]
 POINTS: Final[tuple[Point, ...]] = ("filter", "score", "permit")
 
 

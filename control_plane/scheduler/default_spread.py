@@ -6,8 +6,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/podtopologyspread (sys
 plugins/helper/spread.go (DefaultSelector).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ cached for each equivalence class of pods, and only changed rows are evaluated a
 the same as with ``run_filters`` and ``run_scores``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from time import perf_counter
 from typing import Any, cast
@@ -33,7 +31,7 @@ _LOCAL_FILTERS = frozenset(
 )
 _LOCAL_SCORES = frozenset(("NodeResourcesFit", "NodeResourcesBalancedAllocation", "ImageLocality"))
 #: Returns the weighted scores of the custom plugins.
-CustomScores = Callable[[PodInfo, Mask], Ints]
+type CustomScores = Callable[[PodInfo, Mask], Ints]
 _MAX_EQUIVALENCE_CLASSES = 100
 _MAX_CACHED_RESULTS = 10_000
 #: Up to this many rows are faster to evaluate one by one. A DaemonSet pod has just one.

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/events.go, k8s.io/kube-scheduler/framework/types.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -6,15 +6,11 @@ the wrong type makes the whole response invalid, so all functions here can raise
 Source: k8s.io/kube-scheduler/extender/v1.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from control_plane.lib import go_json
-
-_T = TypeVar("_T")
 
 
 class FilterResponse(NamedTuple):
@@ -34,7 +30,7 @@ def decode(body: bytes) -> Any:
         raise ValueError("the JSON is nested too deeply") from error
 
 
-def _typed(value: Any, kind: type[_T]) -> _T:
+def _typed[T](value: Any, kind: type[T]) -> T:
     if value is None:
         return kind()
     if type(value) is not kind:
@@ -42,7 +38,7 @@ def _typed(value: Any, kind: type[_T]) -> _T:
     return value
 
 
-def _field(parent: Any, name: str, kind: type[_T]) -> _T:
+def _field[T](parent: Any, name: str, kind: type[T]) -> T:
     return _typed(go_json.fold_keys(_typed(parent, dict), (name,)).get(name), kind)
 
 

@@ -3,13 +3,11 @@
 Source: k8s.io/kubernetes/pkg/scheduler/extender.go, k8s.io/kube-scheduler/extender/v1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -25,7 +23,6 @@ from control_plane.scheduler.pod_info import PodInfo, slim_pod
 
 log = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 _TIMEOUT = 5.0
 #: Extenders score from 0 to 10, and plugins from 0 to 100.
 _SCORE_SCALE = 10
@@ -167,7 +164,7 @@ class Extender:
             for name in amounts
         )
 
-    async def _post(self, extender_verb: str, payload: object, read: Callable[[Any], _T]) -> _T:
+    async def _post[T](self, extender_verb: str, payload: object, read: Callable[[Any], T]) -> T:
         url = f"{self.config.url_prefix.rstrip('/')}/{extender_verb}"
         try:
             async with asyncio.timeout(self._timeout_seconds):

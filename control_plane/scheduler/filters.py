@@ -7,8 +7,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (nodename, nodeunsched
 nodeaffinity, nodeports, noderesources, podtopologyspread, interpodaffinity, nodedeclaredfeatures).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
@@ -358,7 +356,7 @@ def filter_dynamic_resources(view: View, info: PodInfo) -> Reasons:
     return view.devices.rejected_nodes_by_reason(info, view.table, view.arguments.dynamic_resources)
 
 
-Filter = Callable[[View, PodInfo], Reasons]
+type Filter = Callable[[View, PodInfo], Reasons]
 
 FILTERS: dict[str, Filter] = {
     "NodeUnschedulable": filter_node_unschedulable,

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one_podgroup.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -149,7 +147,7 @@ class GangPlacer:
                     elif (result := decisions[-1].result) is not None:
                         rejecting_filters.update(result.plugins)
                 has_min_count = self._gangs.scheduled_pod_count(gang) >= gang.min_count
-            except (AllocationFailed, PluginError):
+            except AllocationFailed, PluginError:
                 has_min_count = False
             for item, decision in zip(items, decisions, strict=False):
                 if decision.node:

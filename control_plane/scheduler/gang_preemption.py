@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/preemption/podgrouppreemption.go.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/gangscheduling, schedu
 framework/preemption/podgrouppreemption.go.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime

@@ -63,7 +63,7 @@ class ExtensionPoint:
         self._name, self._profile, self.status = name, profile, "Success"
         self._started_at = perf_counter()
 
-    def __enter__(self) -> "ExtensionPoint":
+    def __enter__(self) -> ExtensionPoint:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:

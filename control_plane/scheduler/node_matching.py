@@ -6,8 +6,6 @@ The resulting masks are cached for each equivalence class of pods until the node
 Source: k8s.io/component-helpers/scheduling/corev1 (nodeaffinity, helpers.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -7,8 +7,6 @@ and never recomputed for a decision.
 Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (NodeInfo).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -26,7 +24,7 @@ from control_plane.scheduler.resource_columns import BASE_RESOURCES, ResourceCol
 Mask = NDArray[np.bool_]
 Ints = NDArray[np.int64]
 #: The rows that a filter rejects, by reason.
-Reasons = dict[str, Mask]
+type Reasons = dict[str, Mask]
 
 _BASE_RESOURCES = BASE_RESOURCES
 _INITIAL_ROWS = 64

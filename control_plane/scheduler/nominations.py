@@ -7,8 +7,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/backend/queue/nominator.go, framework/ru
 (RunFilterPluginsWithNominatedPods).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ Source: k8s.io/kube-scheduler/config/v1 (types_pluginargs.go), k8s.io/kubernetes
 (v1/defaults.go, validation/validation_pluginargs.go).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, cast
 
 import msgspec
@@ -39,7 +37,7 @@ class ShapePoint(Strict, frozen=True):
     score: int
 
 
-Shape = tuple[ShapePoint, ...]
+type Shape = tuple[ShapePoint, ...]
 
 
 def _shape_error(shape: Shape) -> str:

@@ -3,8 +3,6 @@
 Source: docs/scheduler-plugins.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -182,7 +180,7 @@ class PluginRunner:
                     result = await result
         except TimeoutError:
             return f"no response within {PERMIT_SECONDS:g} s"
-        except (PluginError, asyncio.CancelledError):
+        except PluginError, asyncio.CancelledError:
             raise
         except (Exception, SystemExit) as error:
             raise PluginError(self.name, "permit", error) from error

@@ -6,8 +6,6 @@ loading NumPy, which accounts for a quarter of its memory.
 Source: k8s.io/kubernetes/pkg/scheduler/apis/config/v1/default_plugins.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.scheduler.custom_plugins import CustomPlugin

@@ -3,17 +3,14 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (PodInfo).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal, cast
+from typing import Any, Final, Literal, cast
 
 import msgspec
 
 from control_plane.api import resource_claims, v1
 from control_plane.api.meta import (
     Object,
-    ObjectT,
     get_condition,
     is_deleting,
     labels_of,
@@ -286,7 +283,7 @@ def _is_resize_infeasible(status: v1.PodStatus) -> bool:
     )
 
 
-def _pick_keys(obj: ObjectT, keys: Iterable[str]) -> ObjectT:
+def _pick_keys[ObjectT: Mapping[str, Any] = Object](obj: ObjectT, keys: Iterable[str]) -> ObjectT:
     return cast(ObjectT, {key: obj[key] for key in keys if key in obj})
 
 

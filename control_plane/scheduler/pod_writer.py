@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (handleSchedulingFailure
 (executor.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from control_plane.api import v1

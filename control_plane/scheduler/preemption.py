@@ -7,8 +7,6 @@ disruption wins.
 Source: k8s.io/kubernetes/pkg/scheduler/framework/preemption, plugins/defaultpreemption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -27,7 +25,7 @@ _PRIORITY_OFFSET = 1 << 31
 
 
 #: Pods that must be evicted together, the most important first. Usually a single pod.
-EvictionUnit = tuple[PodInfo, ...]
+type EvictionUnit = tuple[PodInfo, ...]
 
 
 class PdbState(msgspec.Struct):

@@ -5,8 +5,6 @@ The other filters run once for all nodes, and again only for a victim that affec
 removed from the table and restored at the end.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -19,7 +17,7 @@ from control_plane.scheduler.queue import EXTENDER
 
 _SIMULATED_FILTERS = ("NodePorts", "NodeResourcesFit")
 #: A filter's name for the queue, and its reasons. Both are empty if no filter fails.
-_Failure = tuple[str, Sequence[str]]
+type _Failure = tuple[str, Sequence[str]]
 
 
 class DryRun:

@@ -6,8 +6,6 @@ error. An unschedulable pod waits for a cluster change, but for at most five min
 Source: k8s.io/kubernetes/pkg/scheduler/backend/queue (scheduling_queue.go, active_queue.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import heapq

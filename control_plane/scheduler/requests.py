@@ -3,8 +3,6 @@
 Source: k8s.io/component-helpers/resource (PodRequests, PodLimits), pkg/scheduler/util/pod_resources.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Literal
 
@@ -17,7 +15,7 @@ DEFAULT_MEMORY = 200 * 1024 * 1024
 #: Larger amounts count as this much, 4 PiB, so that the sums in the node table fit in 64 bits.
 MAX_AMOUNT = 1 << 52
 
-Resources = dict[str, int]
+type Resources = dict[str, int]
 
 
 def parse_amount(name: str, text: object) -> int:

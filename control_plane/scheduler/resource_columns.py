@@ -1,7 +1,5 @@
 """Stores the nodes' amounts of resources, whose names kubelets and tenants choose."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

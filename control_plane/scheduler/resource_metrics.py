@@ -5,8 +5,6 @@ During a resize, a container reports the requests that the scheduler accounts fo
 Source: k8s.io/kubernetes/pkg/scheduler/metrics/resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/noderesources (resourc
 least_allocated.go, most_allocated.go, requested_to_capacity_ratio.go, balanced_allocation.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cache
 

@@ -6,8 +6,6 @@ evictions and status updates (``binding.py``) run in background tasks.
 Source: k8s.io/kubernetes/pkg/scheduler (schedule_one.go, eventhandlers.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -5,8 +5,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler (schedule_one.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (imagelocality, taintt
 podtopologyspread/scoring.go, interpodaffinity/scoring.go, dynamicresources, volumebinding/scorer.go).
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -205,7 +203,7 @@ def score_dynamic_resources(view: View, info: PodInfo, feasible: Mask) -> Ints |
 
 
 #: A plain integer means that all nodes have the same score.
-Score = Callable[[View, PodInfo, Mask], Ints | int]
+type Score = Callable[[View, PodInfo, Mask], Ints | int]
 
 SCORES: dict[str, Score] = {
     "TaintToleration": score_taint_toleration,

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (hasEnoughCapacity).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import numpy as np

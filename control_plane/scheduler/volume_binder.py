@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (BindPodVolumes).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

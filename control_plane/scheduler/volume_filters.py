@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (volumerestrictions, n
 volumebinding, volumezone).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Finds the nodes that match a PV's node affinity, a StorageClass's topologies or a label selector."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

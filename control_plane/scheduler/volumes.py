@@ -7,8 +7,6 @@ the next decision accounts for them.
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding (binder.go, volume_binding.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 ``python -m control_plane.scheduler.what_if`` reads a ``Request`` as JSON, and writes the reasons by pod UID.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any

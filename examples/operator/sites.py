@@ -3,8 +3,6 @@
 Run it with `kopf run sites.py`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import kopf

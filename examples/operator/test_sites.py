@@ -1,13 +1,11 @@
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
 import kubernetes
 import pytest
 
-Make = Callable[..., None]
-Image = Callable[[str], str]
+type Make = Callable[..., None]
+type Image = Callable[[str], str]
 
 
 @pytest.fixture

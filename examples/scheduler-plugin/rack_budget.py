@@ -5,8 +5,6 @@ pluginConfig:
   args: {label: example.com/rack, cpus: 200}
 """
 
-from __future__ import annotations
-
 import datetime
 
 import numpy as np

@@ -4,8 +4,6 @@ Each record is a Secret in kube-system, because a short password could be guesse
 chart's values.
 """
 
-from __future__ import annotations
-
 import base64
 
 import msgspec
@@ -15,6 +13,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import SECRETS
 from control_plane.client import rest
 from kubeforge.addons import objects
+from kubeforge.addons.objects import Key
 
 _TYPE = "kubeforge.io/addon"
 NAMESPACE = "kube-system"
@@ -34,7 +33,7 @@ class AppliedRecord(msgspec.Struct, frozen=True, kw_only=True):
     source: str
     place: int = 0
     namespace: str = ""
-    objects: tuple[objects.Key, ...] = ()
+    objects: tuple[Key, ...] = ()
     digest: str = ""
     chart: str = ""
     revision: int = 0

@@ -3,8 +3,6 @@
 Charts get them as values; see `kubeforge.config.network_plugins`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import hashlib

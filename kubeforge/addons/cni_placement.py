@@ -4,8 +4,6 @@ Helm cannot move a release. Uninstalling this one would take the pod network dow
 and hooks that the next installation may need.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api.meta import Object
@@ -42,6 +40,6 @@ def _configures_cni(obj: Object) -> bool:
     try:
         volumes = obj["spec"]["template"]["spec"]["volumes"]
         paths = [str((volume.get("hostPath") or {}).get("path")) for volume in volumes]
-    except (AttributeError, KeyError, TypeError):  # It has no volumes, or its record was edited.
+    except AttributeError, KeyError, TypeError:  # It has no volumes, or its record was edited.
         return False
     return any(path.rstrip("/") == _CNI_CONFIG_DIRECTORY for path in paths)

@@ -4,8 +4,6 @@ Those plugins apply NetworkPolicies to pods only, so a policy that allows `k8s-a
 cluster-dns keeps running and serves whenever none is ready, so a missing image is a warning, not an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 

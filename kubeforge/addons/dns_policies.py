@@ -3,8 +3,6 @@
 Such a cluster cannot simply get DNS pods, because other policies may allow DNS by the machines' addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from control_plane.api import meta, selectors, validation_names

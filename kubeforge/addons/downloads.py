@@ -3,8 +3,6 @@
 The host's CA and proxy settings apply. No credentials are sent, and redirects must stay on HTTPS.
 """
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import urllib.error

@@ -1,7 +1,5 @@
 """Finds what `up` would change in add-ons, using server-side dry runs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

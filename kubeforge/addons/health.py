@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/cli-utils pkg/kstatus (the rules for workloads), which Flux and Helm 4 wait by.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

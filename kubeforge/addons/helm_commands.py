@@ -1,7 +1,5 @@
 """Runs Helm, so that `helm list`, hooks, `helm rollback` and `helm test` work as usual."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """API discovery for add-ons: maps kinds to resources and lists the namespaced ones."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors as api_errors

@@ -1,7 +1,5 @@
 """Applies an add-on's manifests: prerequisites, then the rest, then kinds that its operators add."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 
@@ -25,7 +23,7 @@ from kubeforge.addons import (
 from kubeforge.dev.check import documents
 from kubeforge.waiting import now
 
-ProgressCallback = Callable[[str], None]
+type ProgressCallback = Callable[[str], None]
 
 
 class ResolvedObject(msgspec.Struct, frozen=True):

@@ -1,7 +1,5 @@
 """Decides the order in which an add-on's objects are applied."""
 
-from __future__ import annotations
-
 _PREREQUISITE_KINDS = (
     "Namespace",
     "CustomResourceDefinition",

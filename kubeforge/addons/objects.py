@@ -1,7 +1,5 @@
 """Prepares and diffs the objects of add-ons. No I/O."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Lets add-ons be read without a network: from saved charts, and with the saved Helm and kubectl."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -62,7 +60,7 @@ def remote_resources(directory: Path, seen: set[Path] | None = None) -> Iterator
     seen.add(file.resolve())
     try:
         document = yaml_merges.safe_load(file.read_bytes())
-    except (OSError, yaml.YAMLError):
+    except OSError, yaml.YAMLError:
         return  # Kustomize reports it.
     for key in _RESOURCE_LISTS if isinstance(document, dict) else ():
         for resource in document[key] if isinstance(document.get(key), list) else ():

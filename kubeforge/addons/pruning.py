@@ -4,8 +4,6 @@ Only objects that KubeForge applied and still owns are pruned. Volumes and snaps
 namespaces and CRDs while they hold other objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

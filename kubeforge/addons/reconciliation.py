@@ -4,8 +4,6 @@ Progress is recorded in the cluster before and after each change (`applied_recor
 finish an interrupted run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -39,7 +37,7 @@ from kubeforge.addons import (
 from kubeforge.state import local as states
 from kubeforge.waiting import ProgressTimeout, sleep
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _POLL_SECONDS = 1.0
 _UNINSTALL_SECONDS = 300.0
 _NAMESPACE_SECONDS = 60.0

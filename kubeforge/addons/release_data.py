@@ -4,8 +4,6 @@ Helm deletes what the release's records list, so these objects are taken out of 
 Helm's annotations, with which a later release of the same name adopts them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from control_plane.client import rest

@@ -5,8 +5,6 @@ uninstall creates those of its hooks. Beyond what such users could do themselves
 cannot forge: Helm's annotations on the live object, and the checksums of hooks in our own record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from control_plane.api import meta

@@ -3,8 +3,6 @@
 Helm can only store records in the release's namespace, so an admission policy protects them while it runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -4,8 +4,6 @@ Source: helm.sh/helm pkg/storage/driver (secrets.go, util.go): Secrets `sh.helm.
 with the release as JSON, compressed, in base64.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import gzip

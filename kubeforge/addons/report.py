@@ -1,7 +1,5 @@
 """Reports the health of configured and built-in add-ons."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api.node_storage import DRIVER

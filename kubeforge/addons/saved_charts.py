@@ -1,7 +1,5 @@
 """Downloads remote charts for the air gap file. Without such a file, Helm downloads them itself."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -6,13 +6,10 @@ or a webhook's certificate. The field manager in a conflict distinguishes the tw
 Source: kubernetes.io/docs/reference/using-api/server-side-apply.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -40,8 +37,6 @@ BRIEF_RETRY_SECONDS = 10.0
 _MAX_ORDINALS = 10_000
 """A tenant who can scale the StatefulSet could ask for billions."""
 _MAX_CONCURRENCY = 8
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,7 +49,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     deleted_claims: tuple[str, ...] = ()
 
 
-async def map_concurrently(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
+async def map_concurrently[T, R](items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
     """Run `work` on the items with limited concurrency. Return ordered results, or raise the first error."""
     slots = asyncio.Semaphore(_MAX_CONCURRENCY)
 
@@ -176,7 +171,7 @@ def _retry_seconds(error: Exception) -> float:
     return math.inf
 
 
-async def retry_transient_errors(
+async def retry_transient_errors[T](
     work: Callable[[], Awaitable[T]], deadline: float, report: Callable[[str], None]
 ) -> T:
     """Retry `work` on transient errors until `deadline` (of `waiting.now`), and return its result.

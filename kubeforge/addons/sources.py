@@ -1,7 +1,5 @@
 """Reads the add-ons' manifests, charts and values before anything is changed."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

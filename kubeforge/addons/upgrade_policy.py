@@ -1,7 +1,5 @@
 """Decides when an add-on is reinstalled, and when Helm installs or upgrades a release."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import errors as api_errors

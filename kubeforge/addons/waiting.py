@@ -1,7 +1,5 @@
 """Waits for objects to become ready, and explains failures with the status of their pods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -18,7 +16,7 @@ _POLL_SECONDS = 0.5
 _MAX_NAMES_SHOWN = 3
 _REVISION = "deployment.kubernetes.io/revision"
 
-WatchedObject = tuple[GroupVersionResource, objects.Key]
+type WatchedObject = tuple[GroupVersionResource, objects.Key]
 
 
 class UnreadyObject(msgspec.Struct, frozen=True):

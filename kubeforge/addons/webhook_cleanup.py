@@ -5,8 +5,6 @@ the run that should remove or fix it would never get there. The API server never
 configurations to a webhook, so they can always be deleted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 
@@ -72,7 +70,7 @@ def find_stale_webhooks(addons: Sequence[sources.Addon], state: states.ClusterSt
             patience=api_session.Patience.BRIEF,
             timeout=_API_TIMEOUT_SECONDS,
         )
-    except (api_session.ApiError, errors.StateError):
+    except api_session.ApiError, errors.StateError:
         return ()
 
 

@@ -4,8 +4,6 @@ kubeadm runs kube-proxy as a DaemonSet, and KubeForge as a unit. The DaemonSet i
 a label, without replacing its pods, so that labelling a node stops the pod on that node only.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Any

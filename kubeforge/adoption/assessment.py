@@ -1,7 +1,5 @@
 """Decides whether a cluster can be adopted, and derives its inventory and keys. No I/O."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -4,8 +4,6 @@ Each flag is either listed here as one that the roles set, consumed by a setting
 `component_flags`, or reported.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Collects what an assessment finds, with one line for all machines that share a finding."""
 
-from __future__ import annotations
-
 _MAX_NAMES_SHOWN = 5
 
 

@@ -1,7 +1,5 @@
 """Finds a cluster's machines, reads them, and runs every check that must pass before an adoption."""
 
-from __future__ import annotations
-
 import tempfile
 import urllib.parse
 from collections.abc import Callable, Iterator
@@ -17,7 +15,7 @@ from kubeforge.preflight import checks, facts
 from kubeforge.preflight import inspection as preflight
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _REPLACED_COMPONENTS = (
     "etcd",
     "kube-apiserver",

@@ -1,7 +1,5 @@
 """Takes the CAs, the service account key and the encryption keys from the surveyed machines. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 
@@ -54,7 +52,7 @@ def collect_pki_files(surveys: Sequence[machines.Survey], findings: Findings) ->
         files |= {f"{path}.crt": shared_flag_file_content(name, flag), f"{path}.key": key}
         try:
             certificates.load_ca(certificates.Pair(files[f"{path}.crt"], key))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             findings.blockers.add(
                 f"no machine has a usable key for the CA of {name} --{flag}, and KubeForge issues "
                 "certificates itself; put the key next to the CA's certificate"
@@ -95,7 +93,7 @@ def _other_service_account_keys(
         keys = {_public_key(block[0]) for block in _PEM_BLOCK.finditer(trusted_pem)} - {
             _public_key(signing_key)
         }
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         findings.blockers.add(
             "the service account keys are not readable PEM files; set --service-account-signing-key-file and "
             "--service-account-key-file to such files"

@@ -1,7 +1,5 @@
 """Reads how a machine runs its Kubernetes components and etcd. Nothing on the machine changes."""
 
-from __future__ import annotations
-
 import base64
 import posixpath
 import re
@@ -19,7 +17,7 @@ from kubeforge.inventory import model
 from kubeforge.remote_state import machines as remote
 from kubeforge.ssh import client as ssh
 
-Shell = Callable[[str], str]
+type Shell = Callable[[str], str]
 MANIFESTS = "/etc/kubernetes/manifests"
 ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
 ETCD_DATA = "/var/lib/etcd"

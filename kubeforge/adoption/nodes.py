@@ -1,7 +1,5 @@
 """Turns the configuration of the kubelets and of kube-proxy into settings. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

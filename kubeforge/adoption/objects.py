@@ -1,11 +1,9 @@
 """Reads from the cluster's API what an adoption depends on. Nothing is written."""
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,7 +16,6 @@ from kubeforge.config import external_ips, families
 from kubeforge.pki import kubeconfig
 from kubeforge.state import local as states
 
-Result = TypeVar("Result")
 _API_SERVICES = resources.GroupVersionResource(
     "apiregistration.k8s.io", "v1", "apiservices", "APIService", False
 )
@@ -39,7 +36,9 @@ class Objects(msgspec.Struct, frozen=True, kw_only=True):
     external_ips: dict[str, list[str]] = {}
 
 
-def call_as_admin(state: states.ClusterState, work: Callable[[rest.Client], Awaitable[Result]]) -> Result:
+def call_as_admin[Result](
+    state: states.ClusterState, work: Callable[[rest.Client], Awaitable[Result]]
+) -> Result:
     """Run `work` with an administrator's client.
 
     Raises: errors.VerifyError for any failure of the API.

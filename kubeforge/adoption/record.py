@@ -1,7 +1,5 @@
 """Records how far an adoption has come, so that it can be resumed or undone after an interruption."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec
@@ -9,7 +7,7 @@ import msgspec
 from kubeforge.state import journal
 from kubeforge.state import local as states
 
-Direction = Literal["adopt", "undo", "finish"]
+type Direction = Literal["adopt", "undo", "finish"]
 
 
 class Record(msgspec.Struct, kw_only=True):

@@ -1,7 +1,5 @@
 """Describes the rehearsal of an adoption, with the etcd credentials and keys of the running API server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

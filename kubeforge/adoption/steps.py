@@ -4,8 +4,6 @@ The phases follow the version skew policy, so that no client is newer than an AP
 API servers, because ours fail over between members, while kubeadm's use only the local one.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import json

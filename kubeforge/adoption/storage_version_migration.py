@@ -4,8 +4,6 @@ An object keeps the version in which it was last written, so a cluster that has 
 hold an Ingress as v1beta1. Upstream's server still converts those, and ours does not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 
@@ -14,7 +12,7 @@ from control_plane.api import protobuf, scheme, stored_versions
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 
-OutdatedObject = tuple[GroupVersionResource, str, str]
+type OutdatedObject = tuple[GroupVersionResource, str, str]
 """A resource, a namespace and a name."""
 _RESOURCES_BY_PREFIX = {
     resource.storage_prefix: resource

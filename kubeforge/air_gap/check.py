@@ -1,7 +1,5 @@
 """Refuses an air gap file that is damaged or lacks something, before anything is changed."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Lists what an inventory takes from the network. Saving and checking a file both go through this list."""
 
-from __future__ import annotations
-
 import fnmatch
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -17,8 +15,8 @@ from kubeforge.software.base_tree import locks as base_tree
 from kubeforge.software.bundle import air_gap, air_gap_file, cache, cpython, scheduler_plugins
 from kubeforge.software.bundle import bundles as bundle
 
-Progress = Callable[[str], None]
-Step = Callable[[], object]
+type Progress = Callable[[str], None]
+type Step = Callable[[], object]
 
 
 def fetch_steps(

@@ -1,7 +1,5 @@
 """Saves the air gap file. It needs the network, but neither the machines nor the cluster's state."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

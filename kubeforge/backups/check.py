@@ -1,7 +1,5 @@
 """Verifies and describes a backup without a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import yaml
@@ -27,7 +25,7 @@ def describe_backup(
     """
     try:
         manifest = backup.backup.manifest or _manifest_from_snapshot(backup)
-    except (entries.Damaged, KeyError, TypeError, yaml.YAMLError):
+    except entries.Damaged, KeyError, TypeError, yaml.YAMLError:
         manifest = archive.Manifest()  # not a KubeForge cluster
     if backup.backup.manifest and _is_uninstalled(backup):
         raise restore_preparation.InvalidBackup(

@@ -1,7 +1,5 @@
 """Runs the playbooks that back up, restore and recover the datastore."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import json
@@ -23,7 +21,7 @@ from kubeforge.inventory import model
 from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 BACKUP = "playbooks/backup.yml"
 RESTORE = "playbooks/restore.yml"
 RESUME = "playbooks/resume.yml"

@@ -5,8 +5,6 @@
 Source: https://etcd.io/docs/v3.5/op-guide/failures/, https://etcd.io/docs/v3.5/op-guide/maintenance/
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 

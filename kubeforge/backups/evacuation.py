@@ -6,8 +6,6 @@
 Only shell commands run on the machines, so this works with any release.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 import tempfile

@@ -1,7 +1,5 @@
 """Judges what the backup target holds, for `status` and the dashboard."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 

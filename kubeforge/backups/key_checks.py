@@ -1,7 +1,5 @@
 """Proves that the keys which a command keeps decrypt a snapshot, before it deletes the others."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import tempfile

@@ -3,8 +3,6 @@
 A backup that was made without a passphrase does not contain the key of its Secrets.
 """
 
-from __future__ import annotations
-
 import datetime
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lists and downloads scheduled backups from the machines or object storage."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """Detects that an existing cluster has lost its datastore, so that it does not silently start empty."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from control_plane.api import resources
@@ -113,5 +111,5 @@ def _count_role_bindings(state: states.ClusterState) -> int | None:
 
     try:
         return api_session.run(state, count, timeout=_RESPONSE_SECONDS)
-    except (api_session.ApiError, errors.StateError):
+    except api_session.ApiError, errors.StateError:
         return None  # this run may be what repairs the API server

@@ -1,7 +1,5 @@
 """Records manual backups in a ConfigMap, and reads the record of the last backup."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

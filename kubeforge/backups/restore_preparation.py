@@ -1,7 +1,5 @@
 """Opens and verifies a backup, and adapts it to the cluster that restores it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keeps a restore from giving nodes the access that they have lost since the backup; pure."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping, Sequence
 

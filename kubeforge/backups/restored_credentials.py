@@ -5,8 +5,6 @@ cluster's present data shows which are left, so without that data no token is re
 of the restored data, so no API server ever sees the old records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

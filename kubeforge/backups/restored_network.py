@@ -3,8 +3,6 @@
 A CNI plugin's objects belong together with what it has set up on the nodes, so they cannot be adapted.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping
 

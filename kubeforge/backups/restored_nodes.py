@@ -4,8 +4,6 @@ A machine's pod network is set up for its present podCIDR, and its taints come f
 backup may be of other machines with the same names.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Records of API servers and machines that no longer exist are removed from any ba
 backup is from another cluster, whose machines, tokens and component Leases are also invalid here.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import re
@@ -18,11 +16,12 @@ from control_plane.api.meta import Object
 from control_plane.api.node_credentials import Revocation
 from control_plane.component_base import sole_instance
 from control_plane.lib.datastore_files import encryption_at_rest, entries, keys
+from control_plane.lib.datastore_files.keys import Keys
 from kubeforge.backups import restored_access, restored_network, restored_services, restored_volumes
 from kubeforge.backups import restored_nodes as nodes
 from kubeforge.config import families
 
-Entry = tuple[str, bytes]
+type Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"
 _ROOT_CA_KEY: Final = f"/registry/configmaps/kube-system/{_ROOT_CA}"
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
@@ -63,7 +62,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     nodes: frozenset[str]
     pod_cidr: families.Network
     service_cidr: families.Network
-    keys: keys.Keys
+    keys: Keys
     live: Mapping[str, Object] = {}
     taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
     custom_encryption: bool = False

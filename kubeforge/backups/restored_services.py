@@ -4,8 +4,6 @@ They get the addresses that the change would have given them. The API server rec
 and the IPAddresses when it starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec

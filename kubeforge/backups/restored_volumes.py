@@ -1,7 +1,5 @@
 """Warns about restored PersistentVolumes whose data is on a node's disk, and so not in the backup."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 

@@ -5,8 +5,6 @@ carries a digest of the control-plane machines, keys and target that it was take
 shows whether one is due, whichever run was interrupted.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import shlex

@@ -1,7 +1,5 @@
 """What the user has agreed to, and the refusals that this can lift. No I/O."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
@@ -10,7 +8,7 @@ import msgspec
 
 from kubeforge import errors
 
-Permission = Literal[
+type Permission = Literal[
     "removals", "risks", "pod_restarts", "continuation", "downtime", "data_loss", "empty_datastore"
 ]
 

@@ -1,7 +1,5 @@
 """`kubeforge adopt`: takes over a running kubeadm or kubespray cluster, or hands it back."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 import urllib.parse

@@ -1,7 +1,5 @@
 """`kubeforge air-gap`: saves and checks the one file that a site without a network needs."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """`kubeforge backup`: saves, verifies, lists and fetches backups of the cluster's data."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Iterator

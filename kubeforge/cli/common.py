@@ -4,8 +4,6 @@
 that do not need it take to run.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """`kubeforge dashboard`: serves a web dashboard on the admin host."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """`kubeforge dev`: starts a local Kubernetes API for development and tests."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """`kubeforge doctor`: runs only the preflight checks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from rich import table, text

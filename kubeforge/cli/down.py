@@ -1,7 +1,5 @@
 """`kubeforge down`: removes the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated
 
@@ -155,7 +153,7 @@ def _retained_volumes(state: states.ClusterState, machines: Sequence[model.Machi
     names = [machine.name for machine in machines]
     try:
         volumes = volume_losses.find(state, names)
-    except (volume_losses.VolumeListError, errors.StateError):
+    except volume_losses.VolumeListError, errors.StateError:
         return journal.read_record(state.root / _RETAINED_RECORD, dict[str, list[str]]) or {}
     return {
         name: [item.retained for item in volumes if item.node == name and item.retained] for name in names

@@ -4,8 +4,6 @@
 distribution installs only its dependencies. `--help`, `--version` and shell completion load no command.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib.util

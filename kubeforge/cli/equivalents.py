@@ -4,8 +4,6 @@ They are hints and not aliases, because they differ in scope: `kubeadm reset` re
 deletes the whole cluster.
 """
 
-from __future__ import annotations
-
 HINTS = {
     "apply install create deploy bootstrap provision setup cluster site converge reconcile sync": (
         "`kubeforge up` creates the cluster, or updates it to match the inventory"

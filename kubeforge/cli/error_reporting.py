@@ -1,7 +1,5 @@
 """Runs a command line; every error becomes one line, a hint and an exit code of `kubeforge.errors`."""
 
-from __future__ import annotations
-
 import enum
 import errno
 import os
@@ -59,7 +57,7 @@ def report_outcome(call: Callable[[], object]) -> int:
     except errors.KubeforgeError as error:
         _print_error(error)
         return error.exit_code
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         return _report_interrupt()
     except typer.Exit as error:
         return error.exit_code

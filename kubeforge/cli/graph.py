@@ -1,7 +1,5 @@
 """`kubeforge graph`: the cluster's topology as a picture."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

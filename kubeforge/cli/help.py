@@ -1,7 +1,5 @@
 """The layout of `--help`. The commands are grouped by task, each with a summary that fits on one line."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`kubeforge images`: lists the images that nodes have or need, and copies them without a registry."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`kubeforge init`: a commented inventory to start from."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

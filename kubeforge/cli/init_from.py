@@ -1,7 +1,5 @@
 """`kubeforge init --from`: converts another installer's configuration to an inventory."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

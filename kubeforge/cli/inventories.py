@@ -1,7 +1,5 @@
 """The inventory and password options, shared by every command that reads an inventory."""
 
-from __future__ import annotations
-
 import functools
 import getpass
 import inspect

@@ -1,7 +1,5 @@
 """`kubeforge kubeconfig`: prints the admin kubeconfig and manages expiring ones for users."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from typing import Annotated

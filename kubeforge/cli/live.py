@@ -1,7 +1,5 @@
 """The live progress view: stages with their durations, and each machine's current step."""
 
-from __future__ import annotations
-
 import threading
 
 from rich import console as consoles

@@ -1,7 +1,5 @@
 """`kubeforge logs`: shows systemd journals from all machines."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

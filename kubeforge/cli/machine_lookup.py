@@ -1,7 +1,5 @@
 """Looks up the machine that a command such as `ssh` or `logs` names."""
 
-from __future__ import annotations
-
 from kubeforge import errors
 from kubeforge.config import decode
 from kubeforge.inventory import model

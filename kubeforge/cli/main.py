@@ -5,8 +5,6 @@ all of them takes longer than most take to run. Even Rich is slow to import, so 
 prints only when it is needed. `error_reporting` handles errors.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Sequence

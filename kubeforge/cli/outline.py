@@ -4,8 +4,6 @@
 test keeps it current. A command is imported when it runs, or when one of its values is completed.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Prints everything that commands show, escaped by `kubeforge.terminal`, and defines the option `-o json`."""
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """`kubeforge plan`: shows what `up` would change, without changing anything."""
 
-from __future__ import annotations
-
 import datetime
 import shlex
 import sys

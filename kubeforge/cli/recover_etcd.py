@@ -1,7 +1,5 @@
 """`kubeforge recover-etcd`: brings the API back from one surviving member after etcd has lost quorum."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

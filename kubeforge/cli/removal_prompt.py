@@ -1,9 +1,6 @@
 """Asks the questions of a plan, such as whether machines may be removed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
 
 from kubeforge.change import consent
 from kubeforge.cli import common
@@ -11,10 +8,8 @@ from kubeforge.commands.decisions import decision, observation
 from kubeforge.inventory import model
 from kubeforge.state import local as states
 
-_Result = TypeVar("_Result")
 
-
-def asking(work: Callable[[consent.Consent], _Result], given: consent.Consent) -> _Result:
+def asking[Result](work: Callable[[consent.Consent], Result], given: consent.Consent) -> Result:
     """Call `work`, and again with the answer whenever it stops for a question.
 
     Raises: consent.Question if there is no terminal.

@@ -1,7 +1,5 @@
 """`kubeforge remove`: removes machines from the cluster, including dead ones."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Sequence

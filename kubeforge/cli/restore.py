@@ -1,7 +1,5 @@
 """`kubeforge restore`: restores the cluster from a backup."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from pathlib import Path

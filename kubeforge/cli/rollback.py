@@ -1,7 +1,5 @@
 """`kubeforge rollback`: returns to the release or Kubernetes version from before the last upgrade."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Annotated
 

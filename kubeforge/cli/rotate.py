@@ -1,10 +1,8 @@
 """`kubeforge rotate`: rotates CAs and keys while the cluster keeps running."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -17,7 +15,6 @@ from kubeforge.commands.rotation import ROTATION_TARGETS as ROTATION_TARGETS
 from kubeforge.inventory import model
 from kubeforge.pki import custom_ca
 
-ResultT = TypeVar("ResultT")
 _roll_out_new_keys = rotation._roll_out_new_keys
 """A released name."""
 

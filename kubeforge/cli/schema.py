@@ -1,7 +1,5 @@
 """`kubeforge schema`: the JSON schema of the inventory, for editors."""
 
-from __future__ import annotations
-
 from kubeforge import resources
 from kubeforge.cli import output
 

@@ -1,7 +1,5 @@
 """The options that `up` and `plan` share: which machines to change, and how much to run and print."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

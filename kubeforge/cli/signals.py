@@ -1,7 +1,5 @@
 """Handles SIGTERM and SIGHUP like Ctrl-C while a command runs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """`kubeforge ssh`: a shell or one command on a machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

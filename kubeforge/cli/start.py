@@ -1,7 +1,5 @@
 """`kubeforge start`: brings a cluster back after `stop`."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """`kubeforge state`: syncs the cluster's state between the admin host and the control plane."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

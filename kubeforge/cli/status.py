@@ -1,7 +1,5 @@
 """`kubeforge status`: machines, nodes, services and add-ons as they are now."""
 
-from __future__ import annotations
-
 import typer
 from rich import table, text
 

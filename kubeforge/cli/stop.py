@@ -1,7 +1,5 @@
 """`kubeforge stop`: shuts a whole cluster down, so that `start` brings it back as it was."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Gives the state back to the user after `sudo kubeforge`, so that kubectl and later commands can read it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """`kubeforge support-bundle`: one archive for a bug report."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`kubeforge up`: from an inventory to a running cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The options with which `init` and `adopt` select upstream's binaries."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

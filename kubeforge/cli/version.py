@@ -1,7 +1,5 @@
 """`kubeforge version`."""
 
-from __future__ import annotations
-
 import sys
 
 import control_plane

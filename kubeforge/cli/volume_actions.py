@@ -1,7 +1,5 @@
 """The work on local volumes that `volumes`, `backup` and `remove` share, with its prompts and progress."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """`kubeforge volumes`: lists, backs up, restores and moves the volumes on the nodes' disks."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`kubeforge watch`: reconciles the cluster continuously."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -5,8 +5,6 @@ peers. It stops the other services of moved machines, so that the rollout config
 once. The members stay marked as moving until `finish_moves`, so the next run finishes an interrupted one.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

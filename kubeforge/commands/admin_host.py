@@ -1,7 +1,5 @@
 """Does whatever can fail on the admin host before a provider creates machines, which may cost money."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 from collections.abc import Callable

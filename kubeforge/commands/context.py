@@ -1,7 +1,5 @@
 """What the stages of `kubeforge up` receive, and the results that they pass on."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any
 
@@ -13,16 +11,17 @@ from kubeforge.addons import sources as addon_sources
 from kubeforge.addons.webhook_cleanup import Webhook
 from kubeforge.change.consent import Consent
 from kubeforge.commands.decisions.model import Plan
-from kubeforge.converge import playbooks as converge
 from kubeforge.converge import selection
-from kubeforge.health import verify
-from kubeforge.images import push as images
+from kubeforge.converge.playbooks import Result as ConvergeResult
+from kubeforge.health.verify import Result as VerifyResult
+from kubeforge.images.push import PushResult
 from kubeforge.inventory import members, model
 from kubeforge.objects import builtin_objects
-from kubeforge.pki import issuing as pki
-from kubeforge.preflight import facts
+from kubeforge.pki.issuing import Result
+from kubeforge.preflight.facts import Facts
 from kubeforge.remote_state import session
-from kubeforge.rollout import software, upgrade
+from kubeforge.rollout.software import Changes
+from kubeforge.rollout.upgrade import Upgrade
 from kubeforge.software import selection as software_stage
 from kubeforge.software.bundle import bundles as bundle
 from kubeforge.state import local as states
@@ -65,18 +64,18 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     departing: tuple[members.Member, ...] = ()
     departing_last: tuple[members.Member, ...] = ()
     moving: tuple[str, ...] = ()
-    facts: dict[str, facts.Facts] = {}
-    upgrade: upgrade.Upgrade | None = None
-    software: software.Changes = software.Changes()
+    facts: dict[str, Facts] = {}
+    upgrade: Upgrade | None = None
+    software: Changes = Changes()
     packages: bool = False
     updated: dict[str, int] = {}
-    pki: pki.Result | None = None
+    pki: Result | None = None
     bundles: dict[str, bundle.Bundle] = {}
-    converge: converge.Result | None = None
-    pushed_images: tuple[images.PushResult, ...] = ()
-    images: tuple[images.PushResult, ...] = ()
+    converge: ConvergeResult | None = None
+    pushed_images: tuple[PushResult, ...] = ()
+    images: tuple[PushResult, ...] = ()
     addons: tuple[builtin_objects.Change, ...] = ()
-    verify: verify.Result | None = None
+    verify: VerifyResult | None = None
     sources: tuple[addon_sources.Addon, ...] = ()
     webhooks: tuple[Webhook, ...] = ()
     webhooks_removed: int = 0

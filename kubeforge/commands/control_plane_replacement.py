@@ -3,8 +3,6 @@
 The only saved progress is which machines have joined, so the next `up` resumes an interrupted replacement.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

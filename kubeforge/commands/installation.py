@@ -1,7 +1,5 @@
 """The stages that change the cluster: its members, its services and its objects."""
 
-from __future__ import annotations
-
 import collections
 import functools
 import threading

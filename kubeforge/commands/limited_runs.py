@@ -1,7 +1,5 @@
 """What `--limit` cannot leave out, and what it leaves for a later run. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ The plan has such a change's steps. The rest of the inventory is applied first, 
 Each step is recorded in the cluster before it starts. There is a backup before and after each change.
 """
 
-from __future__ import annotations
-
 import datetime
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Lets new machines take the place of members that were lost without being removed. The CAs stay the same."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kubeforge.backups import lost_datastore

@@ -4,8 +4,6 @@ They work from the record in `inventory.applied`. Where that cannot say what the
 get the inventory's settings and check them as `up` would.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ Each stage takes the earlier results and adds its own immutable one. All are ide
 finishes an interrupted one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

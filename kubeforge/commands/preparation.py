@@ -1,7 +1,5 @@
 """The stages that get machines, facts, keys and bundles ready, before any service is changed."""
 
-from __future__ import annotations
-
 import msgspec
 
 from kubeforge import data_loss, fan_out

@@ -1,7 +1,5 @@
 """Restores the datastore from a backup, after setting up machines that are new or have moved."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

@@ -1,7 +1,5 @@
 """Says what a restore does to workloads and data, in the form in which `plan` says it for `up`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import get_args
 

@@ -3,8 +3,6 @@
 The files of `kubeforge.pki.rotation` record each step, so the same command continues an interrupted rotation.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The controllers stop first and start last, so they never see a node that is down
 meanwhile, because machines boot in any order.
 """
 
-from __future__ import annotations
-
 import functools
 import shlex
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +16,7 @@ from kubeforge.rollout import rollout
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 NODES_DEADLINE = 180.0
 _STOP_PODS = "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.kubelet.stop_pods"
 _STOP_SECONDS = 1500.0

@@ -1,7 +1,5 @@
 """The parts of `up`, `plan` and `down` that bring the bundled system packages, and remove them again."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Installs kubectl and crictl once the cluster is up. Every failure is only a warning."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import shutil

@@ -3,8 +3,6 @@
 The journal keeps this work until it is done, for `status`, and for `up` or `volumes resume` to finish it.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable, Collection
 

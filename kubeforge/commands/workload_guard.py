@@ -1,7 +1,5 @@
 """Checks the drains and reboots that only turn out to be needed during a rollout."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Collection
 

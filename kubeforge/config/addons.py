@@ -1,7 +1,5 @@
 """The `addons` setting: third-party software to install in the cluster, in list order."""
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Iterator, Sequence

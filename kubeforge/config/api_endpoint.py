@@ -1,7 +1,5 @@
 """The `api` setting: the address and names of the API endpoint."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

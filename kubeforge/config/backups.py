@@ -1,7 +1,5 @@
 """The `backup` setting: schedule, target and retention of automatic backups."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated

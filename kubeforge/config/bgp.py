@@ -1,7 +1,5 @@
 """The `network.bgp` setting: the routers that nodes advertise their routes to."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal

@@ -4,8 +4,6 @@ The schema is the same for every cloud, but sizes, regions and zones use the clo
 `kubeforge.inventory.validate` checks rules that span several values.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Annotated, Any, Literal
 

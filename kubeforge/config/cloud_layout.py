@@ -1,7 +1,5 @@
 """Plans the names, sizes, zones and subnets of machines, for any cloud. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 from collections.abc import Sequence

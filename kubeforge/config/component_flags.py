@@ -3,8 +3,6 @@
 A flag that a component would reject at startup is reported before any machine is changed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

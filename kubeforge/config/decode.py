@@ -1,7 +1,5 @@
 """Decodes settings strictly and reports all errors at once, with locations and suggestions."""
 
-from __future__ import annotations
-
 import datetime
 import difflib
 import functools
@@ -9,13 +7,12 @@ import ipaddress
 import re
 import typing
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
 from kubeforge.config import backups, families, misplaced_keys
 
-S = TypeVar("S", bound=msgspec.Struct)
 LocateKey = Callable[[tuple[str, ...]], str]
 """Converts a key path to a location, such as `my.yml:12: all.vars.kubeforge.pod_cidr`."""
 
@@ -140,7 +137,9 @@ def _decode_items(
     return tuple(results)
 
 
-def decode(raw: Any, kind: type[S], path: tuple[str, ...], locate: LocateKey, problems: list[str]) -> S:
+def decode[S: msgspec.Struct](
+    raw: Any, kind: type[S], path: tuple[str, ...], locate: LocateKey, problems: list[str]
+) -> S:
     """Decode a YAML mapping as `kind`. An invalid field keeps its default and adds to `problems`."""
     if raw is None:
         raw = {}

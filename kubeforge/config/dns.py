@@ -1,7 +1,5 @@
 """Cluster DNS settings: the key `dns`."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal

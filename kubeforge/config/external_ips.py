@@ -4,8 +4,6 @@ The admission plugin DenyServiceExternalIPs knows no exceptions. With some, a Va
 replaces it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Single-stack and dual-stack CIDRs in upstream's syntax: `10.244.0.0/16,fd00:10:244::/56`."""
 
-from __future__ import annotations
-
 import dataclasses
 import ipaddress
 from typing import Any

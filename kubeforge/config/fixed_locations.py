@@ -3,8 +3,6 @@
 `inventory/moved_ports.py` has those that depend on settings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

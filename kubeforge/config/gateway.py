@@ -1,7 +1,5 @@
 """The `gateway` setting: ingress through an HAProxy on each node."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import re

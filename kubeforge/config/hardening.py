@@ -1,7 +1,5 @@
 """Determines a cluster's hardening level, and how its Secrets are encrypted."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from kubeforge.config import schema

@@ -1,7 +1,5 @@
 """The HTTP proxy that apt, containerd and backups use on the machines: the key `http_proxy`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from urllib.parse import quote

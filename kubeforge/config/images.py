@@ -1,7 +1,5 @@
 """The `images` setting: the container images that KubeForge itself uses."""
 
-from __future__ import annotations
-
 import msgspec
 
 

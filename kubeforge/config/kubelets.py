@@ -4,8 +4,6 @@ Fields are upstream's in snake case, and `config` accepts any other KubeletConfi
 keep the kubelet's defaults. `flags` adds to `component_flags.kubelet`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal

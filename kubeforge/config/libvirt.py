@@ -1,7 +1,5 @@
 """Settings of virtual machines on a libvirt hypervisor: the key `libvirt` of the cluster settings."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 

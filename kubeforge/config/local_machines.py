@@ -1,7 +1,5 @@
 """Settings of machines that KubeForge starts on this computer: the key `local` of the cluster settings."""
 
-from __future__ import annotations
-
 import os
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """The `logs` setting: shipping the cluster's logs to a central backend."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Literal
 from urllib.parse import urlsplit

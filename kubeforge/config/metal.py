@@ -1,7 +1,5 @@
 """The `metal_load_balancer` setting: `LoadBalancer` Services on bare metal."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

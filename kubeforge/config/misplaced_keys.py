@@ -1,7 +1,5 @@
 """Says where a key belongs that is valid elsewhere in the inventory; pure."""
 
-from __future__ import annotations
-
 import functools
 import typing
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Scraping by Prometheus: the key `monitoring`."""
 
-from __future__ import annotations
-
 import msgspec
 
 RELAY_PORT = 10269

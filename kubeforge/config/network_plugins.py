@@ -7,8 +7,6 @@ Source: flannel's Documentation/kube-flannel.yml, Calico's manifests/calico.yaml
 are those of the files in the tagged sources.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Sequence
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """Volumes on the nodes' own disks: the key `node_storage`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The `pki` setting: the key algorithm and the lifetimes of certificates."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Literal
 

@@ -4,8 +4,6 @@ A line break would start a directive of its own in a systemd unit, or in the con
 HAProxy or keepalived. Patterns do not prevent that, since `$` also matches before a final line break.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,12 +1,10 @@
 """The `network` setting: the plugin, mode and encryption of the pod network."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec
 
-from kubeforge.config import bgp
+from kubeforge.config.bgp import BgpSettings
 
 VXLAN_PORT = 8472
 """The default of flannel and Cilium too. Calico is configured to use it."""
@@ -33,5 +31,5 @@ class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
     vmxnet3](networking.md#vxlan-on-vmware)."""
     encryption: Literal["none", "wireguard", "ipsec"] = "none"
     """[Encrypts pod traffic](networking.md#encryption-with-wireguard-or-ipsec) between machines."""
-    bgp: bgp.BgpSettings = bgp.BgpSettings()
+    bgp: BgpSettings = BgpSettings()
     """Announces Service addresses and pod networks to your routers."""

@@ -1,7 +1,5 @@
 """The `registries` setting: mirrors, credentials and TLS for each image registry."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The settings `runtimes` (handlers besides runc) and `container_runtime` (an external runtime)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath

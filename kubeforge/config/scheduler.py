@@ -1,7 +1,5 @@
 """The `scheduler` setting: Python plugins and the scheduler's configuration."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator
 from typing import Any

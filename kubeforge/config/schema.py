@@ -4,41 +4,39 @@ It holds only types and defaults. `kubeforge.inventory.validate` checks rules th
 depend on the machines.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec
 
 from kubeforge.config import (
-    addons,
     api_endpoint,
     backups,
-    dns,
     families,
-    gateway,
-    http_proxy,
-    images,
     local_machines,
-    logs,
     metal,
-    monitoring,
-    pki,
     pod_network,
     providers,
-    registries,
-    runtimes,
-    software,
-    tracing,
-    upgrade,
-    upstream,
-    volume_tools,
 )
 from kubeforge.config import cloud as clouds
 from kubeforge.config import libvirt as vms
 from kubeforge.config import node_storage as disks
 from kubeforge.config import scheduler as scheduling
 from kubeforge.config import watch as watching
+from kubeforge.config.addons import AddonSettings
+from kubeforge.config.dns import DnsSettings
+from kubeforge.config.gateway import GatewaySettings
+from kubeforge.config.http_proxy import HttpProxySettings
+from kubeforge.config.images import ImageSettings
+from kubeforge.config.logs import LogSettings
+from kubeforge.config.monitoring import MonitoringSettings
+from kubeforge.config.pki import PkiSettings
+from kubeforge.config.registries import RegistrySettings
+from kubeforge.config.runtimes import ContainerRuntimeSettings, RuntimeSettings
+from kubeforge.config.software import SoftwareSettings
+from kubeforge.config.tracing import TracingSettings
+from kubeforge.config.upgrade import UpgradeSettings
+from kubeforge.config.upstream import UpstreamSettings
+from kubeforge.config.volume_tools import Tool
 
 Provider = Literal["none", "local", "libvirt", providers.Name]
 DNS_LABEL = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
@@ -65,9 +63,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Only the default is supported."""
     datastore: Literal["etcd", "sqlite"] = "etcd"
     """`etcd`, or `sqlite`, which is embedded in the API server and supports one control-plane machine."""
-    software: software.SoftwareSettings = software.SoftwareSettings()
+    software: SoftwareSettings = SoftwareSettings()
     """Where etcd, containerd, runc and the CNI plugins come from."""
-    upstream: upstream.UpstreamSettings = upstream.UpstreamSettings()
+    upstream: UpstreamSettings = UpstreamSettings()
     """Components that run upstream's binaries instead of KubeForge's services."""
     api: api_endpoint.ApiSettings = api_endpoint.ApiSettings()
     """The address and names of the API endpoint."""
@@ -94,18 +92,18 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The port range for NodePort Services."""
     network: pod_network.NetworkSettings = pod_network.NetworkSettings()
     """The pod network."""
-    dns: dns.DnsSettings = dns.DnsSettings()
+    dns: DnsSettings = DnsSettings()
     """Cluster DNS."""
-    http_proxy: http_proxy.HttpProxySettings = http_proxy.HttpProxySettings()
+    http_proxy: HttpProxySettings = HttpProxySettings()
     """The HTTP proxy for apt and containerd."""
     metal_load_balancer: metal.MetalLoadBalancerSettings = metal.MetalLoadBalancerSettings()
     """Addresses for Services of type LoadBalancer outside clouds."""
     node_storage: disks.NodeStorageSettings = disks.NodeStorageSettings()
     """PersistentVolumes on the nodes' disks."""
-    volume_tools: tuple[volume_tools.Tool, ...] = ()
+    volume_tools: tuple[Tool, ...] = ()
     """The [packages to install](storage.md#nfs-and-iscsi) on the nodes: any of `nfs`, `iscsi`, `lvm` and
     `cryptsetup`. Removing an entry does not uninstall it."""
-    gateway: gateway.GatewaySettings = gateway.GatewaySettings()
+    gateway: GatewaySettings = GatewaySettings()
     """The built-in controller for Ingress and the Gateway API."""
     kube_proxy: bool = True
     """Set it to `false` if another program replaces kube-proxy."""
@@ -135,30 +133,30 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     the existing ones."""
     cgroup_driver: Literal["", "systemd", "cgroupfs"] = ""
     """`systemd` or `cgroupfs`. Detected if empty."""
-    pki: pki.PkiSettings = pki.PkiSettings()
+    pki: PkiSettings = PkiSettings()
     """The key algorithm and the lifetimes of certificates."""
     backup: backups.BackupSettings = backups.BackupSettings()
     """Scheduled backups. By default, each control-plane machine keeps those of seven nights."""
-    images: images.ImageSettings = images.ImageSettings()
+    images: ImageSettings = ImageSettings()
     """The images that KubeForge itself uses, and archives to import."""
-    logs: logs.LogSettings = logs.LogSettings()
+    logs: LogSettings = LogSettings()
     """Log shipping to Loki, Elasticsearch, OpenSearch or syslog."""
-    monitoring: monitoring.MonitoringSettings = monitoring.MonitoringSettings()
+    monitoring: MonitoringSettings = MonitoringSettings()
     """Scraping by Prometheus."""
-    tracing: tracing.TracingSettings = tracing.TracingSettings()
+    tracing: TracingSettings = TracingSettings()
     """OpenTelemetry tracing of the API servers and the kubelets."""
-    upgrade: upgrade.UpgradeSettings = upgrade.UpgradeSettings()
+    upgrade: UpgradeSettings = UpgradeSettings()
     """How changes roll out to running nodes."""
     watch: watching.WatchSettings = watching.WatchSettings()
     """Continuous reconciliation and autoscaling with `kubeforge watch`."""
-    registries: dict[str, registries.RegistrySettings] = {}
+    registries: dict[str, RegistrySettings] = {}
     """[Mirrors and credentials](#each-of-registries) by registry name, such as `registry.example.com:5000`.
     `*` matches all others."""
-    container_runtime: runtimes.ContainerRuntimeSettings = runtimes.ContainerRuntimeSettings()
+    container_runtime: ContainerRuntimeSettings = ContainerRuntimeSettings()
     """An existing CRI runtime to use instead of containerd, and the detection of NVIDIA's runtime."""
-    runtimes: dict[str, runtimes.RuntimeSettings] = {}
+    runtimes: dict[str, RuntimeSettings] = {}
     """[Additional runtimes](#each-of-runtimes), by the name of their RuntimeClass."""
-    addons: tuple[addons.AddonSettings, ...] = ()
+    addons: tuple[AddonSettings, ...] = ()
     """The [add-ons](#each-of-addons) to install, in order."""
     feature_gates: dict[str, bool] = {}
     """`GenericWorkload: true` enables [PodGroups](compatibility.md#scheduler). No other feature gate can be

@@ -4,8 +4,6 @@ Source of the checksums: the tables in kubespray, which repeat what each project
 Those of etcd 3.7, restic, kubectl and crictl come from several other projects that agree with each other.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Literal

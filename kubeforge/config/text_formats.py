@@ -4,8 +4,6 @@ Each check returns why a value cannot work, or "" if it can. The checks are as p
 use the values: a host name may have capitals, underscores and a trailing dot.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from urllib.parse import SplitResult, urlsplit

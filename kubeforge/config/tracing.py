@@ -1,7 +1,5 @@
 """The `tracing` setting: where the API servers and the kubelets send their spans."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The `upgrade` setting: the batch size and drain policy of rollouts."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

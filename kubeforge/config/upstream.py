@@ -1,7 +1,5 @@
 """The `upstream` setting: which components run upstream's Go binary instead of our Python service."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, get_args
 
 import msgspec

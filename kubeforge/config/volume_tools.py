@@ -1,7 +1,5 @@
 """The `volume_tools` setting: packages that volumes and storage add-ons need on the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

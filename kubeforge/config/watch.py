@@ -1,7 +1,5 @@
 """The `watch` setting. Scaling options use the cluster-autoscaler's names and defaults."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Annotated
 

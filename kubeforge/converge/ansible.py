@@ -4,8 +4,6 @@ It gets its own configuration; the user's SSH settings arrive as host variables.
 to stop and then killed. It never outlives this process.
 """
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import hashlib
@@ -30,7 +28,7 @@ from kubeforge.ssh import jump_hosts, masters, processes, trust
 from kubeforge.state import local as states
 from kubeforge.state import run_logs
 
-OnEvent = Callable[[events.Event], None]
+type OnEvent = Callable[[events.Event], None]
 GRACE_SECONDS = 10.0
 """Seconds that an interrupted ansible-playbook gets to exit."""
 _KILL_WAIT_SECONDS = 3.0
@@ -270,6 +268,6 @@ def _signal_group(process: subprocess.Popen[bytes], signal_number: int) -> bool:
     """Signal the process group, and return whether it still exists."""
     try:
         os.killpg(process.pid, signal_number)
-    except (ProcessLookupError, PermissionError):  # macOS raises the latter for a group of zombies
+    except ProcessLookupError, PermissionError:  # macOS raises the latter for a group of zombies
         return False
     return True

@@ -4,8 +4,6 @@ Machines never get the passphrase. The keys are encrypted on the admin host, onc
 configuration.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from pathlib import Path

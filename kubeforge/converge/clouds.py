@@ -3,8 +3,6 @@
 Source: the formats that each provider in `control_plane.cloud_controller_manager.providers` reads.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses ansible-playbook's events, and derives failures and change counts. No I/O."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

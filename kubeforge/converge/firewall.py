@@ -3,8 +3,6 @@
 `roles/base/files/firewall.py` applies the rules.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

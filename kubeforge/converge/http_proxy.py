@@ -1,7 +1,5 @@
 """The proxy variables of a machine; pure."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """The stage that applies the Ansible roles to every machine, and explains failed steps."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,7 +15,7 @@ from kubeforge.progress import CHANGED_PREFIX
 from kubeforge.software.bundle import bundles
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 SITE_PLAYBOOK = "playbooks/site.yml"
 
 

@@ -1,7 +1,5 @@
 """The role variables that differ while pods have addresses in an old and a new pod CIDR. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kubeforge.config import families

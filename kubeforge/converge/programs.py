@@ -1,7 +1,5 @@
 """Runs the collection's programs on a machine without Ansible."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import signal
@@ -16,7 +14,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing, sessions
 
 SERVICES_ROOT, OMITTED_ON_WORKERS = "/opt/kubeforge", ("numpy",)
-_Key = tuple[str, Path]
+type _Key = tuple[str, Path]
 _PROBE_SECONDS = 5.0
 _EXIT_SECONDS = 120.0
 _MAX_IDLE_PROCESSES = 512

@@ -4,8 +4,6 @@ That cuts its startup time by a quarter and keeps all its children in one proces
 `kubeforge.machine.preload` re-enables garbage collection once the playbook is loaded.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -4,8 +4,6 @@ A record is the roles' output for certain inputs, whether or not it was applied.
 content of files. Without a record, as on another administrator's computer, all roles run.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -48,7 +46,7 @@ def _record_path(state: states.ClusterState, machine: str) -> Path:
 def read(state: states.ClusterState, machine: str) -> Record | None:
     try:
         return msgspec.json.decode(_record_path(state, machine).read_bytes(), type=Record)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
 
 

@@ -3,8 +3,6 @@
 The calls contain keys, so they exist only in memory.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ A role depends on every variable that its files name, directly or through `group
 found by a text search, so a role can seem to depend on more than it does, but never on less.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re

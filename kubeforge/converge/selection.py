@@ -1,7 +1,5 @@
 """Decides which roles have to run on which machines, so that unchanged machines cost almost nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 import msgspec
@@ -11,9 +9,9 @@ from kubeforge.converge import records, role_inputs
 from kubeforge.inventory import connection, model
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
-Inputs = Mapping[str, Mapping[str, str]]
-Roles = frozenset[str] | None
+type Progress = Callable[[str, str], None]
+type Inputs = Mapping[str, Mapping[str, str]]
+type Roles = frozenset[str] | None
 """None stands for all roles."""
 
 

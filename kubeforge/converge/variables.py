@@ -1,7 +1,5 @@
 """Generates Ansible's inventory and variables: the contract with the playbooks and roles."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Mapping

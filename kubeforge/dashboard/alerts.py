@@ -1,7 +1,5 @@
 """Builds the dashboard's alerts, most severe first. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from kubeforge.dashboard.rows import Row

@@ -1,7 +1,5 @@
 """Keeps the dashboard's data current through watches, the metrics API and SSH."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
@@ -175,7 +173,7 @@ class Cluster:
         try:
             objects, now = await volume_listing.read_objects(api, settings), rows.to_datetime(time.time())
             found = await asyncio.to_thread(volume_listing.with_copies, *self._installation, objects, now)
-        except (rest.Unavailable, api_errors.StatusError, errors.KubeforgeError):
+        except rest.Unavailable, api_errors.StatusError, errors.KubeforgeError:
             return  # The other polls report that.
         self._volume_backups = {
             "volumes": msgspec.to_builtins(found.volumes),
@@ -190,7 +188,7 @@ class Cluster:
         for resource in ("nodes", "pods"):
             try:
                 response = await api.raw("GET", f"{_METRICS}/{resource}", timeout=SAMPLE_SECONDS)
-            except (rest.Unavailable, api_errors.StatusError):
+            except rest.Unavailable, api_errors.StatusError:
                 return
             usages.append(rows.parse_usage(msgspec.json.decode(response)))
         self._latest_usage = usages[0] | usages[1]

@@ -3,8 +3,6 @@
 They run in a subprocess, because the admin package must not import the scheduler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys
@@ -35,7 +33,7 @@ class PendingReasonsClient:
                 await process.stdin.drain()
                 if line := await process.stdout.readline():
                     return msgspec.json.decode(line, type=messages.Reasons)
-        except (OSError, TimeoutError, msgspec.DecodeError):
+        except OSError, TimeoutError, msgspec.DecodeError:
             pass
         await self.close()
         return messages.Reasons()

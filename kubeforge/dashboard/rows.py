@@ -5,8 +5,6 @@ A row's `tone` is its health: ok, busy, warn, bad or done.
 Source: kubernetes pkg/printers/internalversion (a pod's status in one word).
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +13,7 @@ from typing import Any
 from control_plane.api import quantity
 from control_plane.api.meta import Object, labels_of, name_of
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 _TRANSITIONAL_STATES = ("ContainerCreating", "PodInitializing", "Pending", "Terminating")
 _ROLE = "node-role.kubernetes.io/"
 _STARTUP_GRACE_SECONDS = 30.0

@@ -4,8 +4,6 @@ Other websites cannot read it, because both the path and the Host header must ma
 JSON and rendered as text.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from importlib import resources

@@ -1,7 +1,5 @@
 """Saves the backups and the copies of volumes that are only on control-plane machines which leave."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 
@@ -20,7 +18,7 @@ from kubeforge.volumes import agents as agent_calls
 from kubeforge.volumes import evacuation as copies
 from kubeforge.workloads import controllers
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _START_IT = "to save its backups, start {} and run the command again"
 
 

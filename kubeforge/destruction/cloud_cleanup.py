@@ -1,7 +1,5 @@
 """Deletes the cloud resources that a cluster's controllers created, which no Pulumi stack tracks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from control_plane.client import rest
@@ -11,7 +9,7 @@ from kubeforge.destruction import disk_cleanup, load_balancer_cleanup
 from kubeforge.objects import creation_block
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 SETTLE_SECONDS = 15.0
 """Seconds in which a controller would recreate a Service or a PVC, if the API server lets it."""
 _RETRY_HINT = "the cloud's machines still run, so fix the cause and run kubeforge down again"

@@ -1,7 +1,5 @@
 """Deletes PersistentVolumes' disks before the cluster, since they are untracked and cost money."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Collection
@@ -20,7 +18,7 @@ from control_plane.client import rest
 from kubeforge import errors, waiting
 from kubeforge.objects import creation_block
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 300.0
 """Seconds for pods to stop and the cloud to delete the next disk. It usually takes a minute."""
 PROVISIONING_SECONDS = 60.0

@@ -1,7 +1,5 @@
 """Reads which volumes and snapshots the API has, and which directories are on the machines' disks."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Deletes Services' load balancers, which are untracked and would block deleting the network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api import errors as api_errors
@@ -10,7 +8,7 @@ from control_plane.api.resources import SERVICES
 from control_plane.client import rest
 from kubeforge import errors, waiting
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = 900.0
 """Seconds for the cloud to delete the next one, as in upstream's tests. It usually takes 30."""
 POLL = 1.0

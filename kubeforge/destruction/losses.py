@@ -1,7 +1,5 @@
 """Decides which data goes with a machine, and which stays on its disk. No I/O."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator
 from typing import Literal
@@ -18,7 +16,7 @@ from kubeforge.effects.model import DataLoss, Ref
 from kubeforge.inventory import clouds, members, model
 from kubeforge.objects import volume_losses
 
-Fate = Literal["deleted", "recreated", "reset", "rejoins", "replaced"]
+type Fate = Literal["deleted", "recreated", "reset", "rejoins", "replaced"]
 """The provider destroys the disks of the first two. KubeForge is uninstalled from a machine that is `reset`,
 and from one that `rejoins` as a node and keeps its volumes. The machine that a new one has `replaced` is
 out of our reach."""

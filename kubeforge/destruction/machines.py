@@ -1,7 +1,5 @@
 """Deletes, recreates and resets machines."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 A running cluster holds a lock. Its PID alone proves nothing, because PIDs are reused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

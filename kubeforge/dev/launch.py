@@ -4,8 +4,6 @@ The cluster exits with its parent, however the parent dies, because it reads fro
 holds open.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Finds the LoadBalancer Services whose address `metal_load_balancer` no longer offers."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterator
 

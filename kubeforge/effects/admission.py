@@ -1,7 +1,5 @@
 """Asks the API server, in a dry run, whether it would admit the replacement of a pod."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus

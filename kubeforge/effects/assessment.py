@@ -4,8 +4,6 @@ The cost is one list for each kind, one dry run for each workload that loses a p
 scheduler's filters for each such pod.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import Iterator, Mapping, Sequence

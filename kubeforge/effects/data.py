@@ -1,7 +1,5 @@
 """Finds the volumes whose data a change deletes, or leaves behind on a node. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -6,8 +6,6 @@ can continue. A refusal that ends once new pods have started needs no consent. T
 Source: upstream's eviction subresource and disruption controller.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 

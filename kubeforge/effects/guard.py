@@ -1,7 +1,5 @@
 """Stops a command before it loses data, or harms a workload that is working."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kubeforge import data_loss, errors

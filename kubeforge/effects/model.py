@@ -1,7 +1,5 @@
 """What a change disrupts, and its effects on workloads. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 
@@ -75,7 +73,7 @@ class Disruption(msgspec.Struct, kw_only=True):
         )
 
 
-Outcome = Literal["down", "blocked", "at_risk", "deleted", "restarts"]
+type Outcome = Literal["down", "blocked", "at_risk", "deleted", "restarts"]
 """`down` pods are stopped and cannot return. `blocked` pods cannot be evicted, so the change cannot finish.
 `at_risk` pods keep running, but cannot return later."""
 

@@ -1,7 +1,5 @@
 """Works out the Nodes as they will be after a change, and why one of them would not take a pod. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 

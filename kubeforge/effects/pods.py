@@ -1,7 +1,5 @@
 """Decides what a change does to one running pod, and what keeps it from returning. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 
@@ -15,7 +13,7 @@ from kubeforge.effects.snapshot import Snapshot
 from kubeforge.objects import node_labeling
 from kubeforge.workloads import controllers, drain
 
-Action = Literal[
+type Action = Literal[
     "remove", "drain", "move", "retire", "migrate", "transfer", "expel", "reboot", "update", "delete", "keep"
 ]
 """The first six are evictions: from a node that is removed, one that is drained and comes back, one that

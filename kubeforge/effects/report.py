@@ -1,7 +1,5 @@
 """Formats effects for the terminal and as JSON. Names and reasons come from tenants, so all is bounded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the objects and resources without which a pod cannot start. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from fractions import Fraction
 

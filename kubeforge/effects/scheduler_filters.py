@@ -1,7 +1,5 @@
 """Runs `control_plane.scheduler.what_if`, in a subprocess because the admin package must not import it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Asks the scheduler's filters which pods of a snapshot would get no node."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from control_plane.api import meta

@@ -1,7 +1,5 @@
 """Reads what an assessment needs from the API, with one list for each kind."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Finds the pods that are Pending because the node of their local volume cannot take them, for `status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import msgspec

@@ -3,8 +3,6 @@
 Only the inventory's nodes count, so that a dead machine does not block its own replacement.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Collection
 
@@ -22,7 +20,7 @@ DEADLINE = 300.0
 POLL = 0.5
 _NAMESPACE = "kube-system"
 _MAX_PROBLEMS_SHOWN = 4
-Explain = Callable[[Object], str]
+type Explain = Callable[[Object], str]
 """Returns why a pod does not run, or an empty string if its status does not say."""
 
 

@@ -1,7 +1,5 @@
 """Handles clusters with a user-installed CNI plugin, where waiting for it is not an error. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from kubeforge.config import network_plugins, schema

@@ -4,8 +4,6 @@ The checks are in the collection's `plugins/remote/`. They are sent with each re
 on the release that a machine runs. They run there because the admin host may reach only a load balancer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

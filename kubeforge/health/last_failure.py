@@ -1,7 +1,5 @@
 """Records a failed verification in the shared state until one passes, so that `status` can report it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

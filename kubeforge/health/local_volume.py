@@ -4,8 +4,6 @@ The PVC belongs to the pod of a Job with a deadline and a TTL, so the cluster re
 this run is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Collection

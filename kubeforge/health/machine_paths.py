@@ -6,8 +6,6 @@ The API server's Service proxy and a connection to the cluster IP together cover
 A real webhook would need a cluster-wide configuration, which a killed run would leave behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence

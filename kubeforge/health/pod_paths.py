@@ -3,8 +3,6 @@
 The collection's `pod_traffic` program sends the packets. It needs the built-in pod network.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tests the API's and the gateway's ports from the admin host, and names the firewall that closes them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

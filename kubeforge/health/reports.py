@@ -1,7 +1,5 @@
 """What a machine reports about its services and features."""
 
-from __future__ import annotations
-
 import msgspec
 
 

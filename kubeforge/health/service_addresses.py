@@ -1,7 +1,5 @@
 """Finds the addresses of `metal_load_balancer` that some node has to announce with VRRP."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator

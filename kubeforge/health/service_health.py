@@ -3,8 +3,6 @@
 `kubeforge.health.functions` sends the checks to the machines.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 

@@ -5,8 +5,6 @@ So does `local_volume`, which mounts a volume.
 The test objects are in their own namespace, which is always removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable
@@ -26,7 +24,7 @@ from kubeforge.objects import builtin_objects, manifests
 from kubeforge.providers import provisioning
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 NAMESPACE = "kubeforge-verify"
 NODES_DEADLINE = 120.0
 """This and the next three deadlines are seconds without any progress; see `kubeforge.waiting`."""

@@ -7,8 +7,6 @@ nothing is read twice.
 Source: opencontainers/image-spec, image-layout.md and image-index.md; moby/docker-image-spec, v1.2.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Lists the images of a container runtime that `ctr` cannot reach, such as CRI-O, through the CRI."""
 
-from __future__ import annotations
-
 import shlex
 
 import msgspec

@@ -1,7 +1,5 @@
 """Exports images from the admin host's podman or Docker."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -3,8 +3,6 @@
 Source: opencontainers/image-spec, image-layout.md; containerd reads names from `io.containerd.image.name`.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,7 +13,7 @@ REF_NAME = "org.opencontainers.image.ref.name"
 INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 _BLOCK = tarfile.BLOCKSIZE
 
-Descriptor = Mapping[str, Any]
+type Descriptor = Mapping[str, Any]
 """An OCI descriptor: `digest`, `size`, `mediaType`, and optionally `platform` and `annotations`."""
 
 

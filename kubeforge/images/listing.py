@@ -1,7 +1,5 @@
 """Summarizes the images on all nodes, with one row for each image name."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The stage that loads the `images.archives` and the pushed images on every node that lacks them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path

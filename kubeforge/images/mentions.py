@@ -6,8 +6,6 @@ custom resources, where only the form of a value and its name show that it is on
 Source: kubernetes/pkg/apis/core/v1/defaults.go for the default pull policy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -1,12 +1,9 @@
 """Lists, imports and exports a node's images with `ctr` over SSH."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 import paramiko
@@ -24,7 +21,6 @@ TIMEOUT_SECONDS = 900.0
 """Seconds that a node may be silent while it unpacks images."""
 _TRANSFER_SECONDS = 12 * 3600.0
 _MAX_BLOB_BYTES = 1 << 38
-Result = TypeVar("Result")
 _SECTION_SEPARATOR = "--- kubeforge ---"
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 _LIST_CONTENTS_SCRIPT = f"""set -e
@@ -123,7 +119,7 @@ def with_working_containerd(
     return [machine for machine in machines if machine.name in names]
 
 
-def run_on_machines(
+def run_on_machines[Result](
     machines: Sequence[model.Machine],
     state: states.ClusterState,
     work: Callable[[paramiko.SSHClient, model.Machine], Result],

@@ -1,7 +1,5 @@
 """Loads images from archives into the nodes' containerd, sending only missing images and layers."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
@@ -15,7 +13,7 @@ from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 MAX_CONCURRENT_UPLOADS = 8
 """The number of parallel uploads, which share the admin host's bandwidth."""
 
@@ -26,7 +24,7 @@ class Blobs(Protocol):
     def blob_chunks(self, digest: str) -> Iterator[bytes]: ...
 
 
-Source = tuple[Blobs, archives.Image]
+type Source = tuple[Blobs, archives.Image]
 
 
 class PushResult(msgspec.Struct, frozen=True, kw_only=True):

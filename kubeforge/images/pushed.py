@@ -4,8 +4,6 @@ They are not copied from another node: its kubelet may have deleted them, and ro
 them. The index is replaced only after its blobs are stored, so an interrupted push leaves the earlier images.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 Source: distribution/reference, normalize.go; containerd's `ParseDockerRef` for names with tag and digest.
 """
 
-from __future__ import annotations
-
 import re
 
 from kubeforge.config import text_formats

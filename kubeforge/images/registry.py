@@ -3,8 +3,6 @@
 Source: opencontainers/distribution-spec, "Pulling manifests"; distribution's "Token Authentication".
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import http.client

@@ -1,7 +1,5 @@
 """Lists the images that an inventory needs, from its built-in objects and add-ons, without a cluster."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

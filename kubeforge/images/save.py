@@ -1,7 +1,5 @@
 """Saves the nodes' images to one archive, downloading and verifying each blob once."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

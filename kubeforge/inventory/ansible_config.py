@@ -3,8 +3,6 @@
 Source: ansible-core 2.19, config/manager.py (the search order) and plugins/connection/ssh.py (the names).
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

@@ -1,7 +1,5 @@
 """Turns Ansible's inventory errors and warnings into one-line messages with file and line."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

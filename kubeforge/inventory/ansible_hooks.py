@@ -5,8 +5,6 @@ are listed in a further variable beside each. The other is the text of scalars; 
 can move a number to any place, so that text is also kept by the position with which Ansible tags the number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import shlex

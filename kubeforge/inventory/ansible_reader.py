@@ -5,8 +5,6 @@ lazily. Ansible caches globally: a new `AnsibleInventory` clears the caches and 
 Warnings about skipped parts of an inventory are treated as errors.
 """
 
-from __future__ import annotations
-
 import getpass
 import os
 import re

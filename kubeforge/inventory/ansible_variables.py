@@ -1,7 +1,5 @@
 """A host's variables as `ansible_reader` finds them: merged, evaluated, and converted to plain values."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

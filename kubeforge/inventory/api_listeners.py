@@ -1,7 +1,5 @@
 """Where the load balancers serve the API. While its address changes, they serve the old and the new one."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

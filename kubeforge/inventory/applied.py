@@ -5,15 +5,13 @@ Connection details and `_ADMIN_HOST_SETTINGS` always come from the inventory. An
 programs that settings name are only recorded as digests, so an edit of those can be found but not held back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import hashlib
 import json
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,7 +22,6 @@ from kubeforge.paths import expand_home
 from kubeforge.state import journal
 from kubeforge.state import local as states
 
-StructT = TypeVar("StructT", bound=msgspec.Struct)
 PLUGINS, BINARIES = "scheduler.plugins", "upstream.path"
 _ADMIN_HOST_SETTINGS = (
     PLUGINS,
@@ -270,7 +267,7 @@ def _plain(value: Any) -> Any:
     return value if isinstance(value, str | int | float | None) else str(value)
 
 
-def _with_recorded(
+def _with_recorded[StructT: msgspec.Struct](
     current: StructT, recorded: Mapping[str, Any], names: Collection[str], problems: list[str]
 ) -> StructT:
     """Return `current` with the recorded values of the settings `names`, or else their defaults."""

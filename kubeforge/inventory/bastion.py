@@ -1,7 +1,5 @@
 """SSH access to private cloud machines, through the bastion or the cloud's tunnel command."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 

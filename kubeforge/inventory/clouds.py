@@ -4,8 +4,6 @@ The inventory file does not list these hosts; `cloud.control_plane` and `cloud.p
 no addresses until the first `up` saves the outputs in the state directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
@@ -113,7 +111,7 @@ def _read_stack_outputs(state: states.ClusterState) -> cloud.CloudOutputs | None
                     "cluster"
                 ):
                     return msgspec.convert(resource["outputs"]["cluster"], cloud.CloudOutputs)
-        except (msgspec.MsgspecError, OSError, KeyError, TypeError):
+        except msgspec.MsgspecError, OSError, KeyError, TypeError:
             continue  # also damaged; the caller reports the outputs file
     return None
 

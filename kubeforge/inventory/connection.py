@@ -1,7 +1,5 @@
 """Interprets Ansible's connection variables and their aliases as Ansible's plugins do."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

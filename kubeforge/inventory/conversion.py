@@ -1,7 +1,5 @@
 """Reads other installers' files for `kubeforge init --from`, and passes them to the importers."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Decides on which port of the control-plane machines cluster-dns listens."""
 
-from __future__ import annotations
-
 from kubeforge.config import dns, network_plugins
 from kubeforge.inventory import model
 

@@ -1,7 +1,5 @@
 """Detects the documentation addresses that `kubeforge init` writes, so that none is contacted."""
 
-from __future__ import annotations
-
 from kubeforge import errors
 from kubeforge.inventory import model
 

@@ -6,8 +6,6 @@ host ranges, values to merge or relevant Ansible settings. Ansible's rules then 
 two readers.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re
@@ -191,7 +189,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
     try:
         content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
         return PlainInventory(path, yaml_reader.load_with_nodes(content, _plain_nodes))
-    except (_NeedsAnsible, OSError, errors.ConfigError, yaml.YAMLError):
+    except _NeedsAnsible, OSError, errors.ConfigError, yaml.YAMLError:
         return None
 
 
@@ -205,7 +203,7 @@ def _configured() -> bool:
         config = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=(";",))
         try:
             config.read(expand_home(name), encoding="utf-8")
-        except (configparser.Error, UnicodeDecodeError):
+        except configparser.Error, UnicodeDecodeError:
             return True
         if any(set(config[section]) - _HARMLESS_SETTINGS for section in config.sections()):
             return True

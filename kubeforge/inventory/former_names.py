@@ -3,8 +3,6 @@
 Up to 0.7, only the last `kubeforge` block counted, and a name such as `010` was read as a number.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

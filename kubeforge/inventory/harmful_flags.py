@@ -1,7 +1,5 @@
 """Finds `component_flags` that a service accepts, but that break the cluster or replace a default."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

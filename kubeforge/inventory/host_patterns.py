@@ -1,7 +1,5 @@
 """Resolves Ansible's host patterns, such as `workers:!w1`, with Ansible's own code."""
 
-from __future__ import annotations
-
 from kubeforge import errors
 from kubeforge.inventory import model
 

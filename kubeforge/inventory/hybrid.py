@@ -3,8 +3,6 @@
 Their provider ID and labels make the cloud's controllers and drivers ignore them.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: kubespray's inventory/sample, docs/ansible/vars.md and roles/kubespray_defaults.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 GROUPS = {"kube_control_plane": "control_plane", "kube_master": "control_plane", "kube_node": "workers"}

@@ -1,7 +1,5 @@
 """Parses the node labels and taints that an inventory gives a machine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Kubespray's group and variable names are accepted. Hosts in unrelated groups are ignored.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import ipaddress

@@ -1,7 +1,5 @@
 """The machines of `local.pools` or `libvirt.pools`, with their addresses; pure."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Finds each listed machine: this computer, or a host that ansible.cfg and ssh's configuration describe."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

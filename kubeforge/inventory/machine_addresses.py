@@ -3,8 +3,6 @@
 The preflight checks find the second address of a dual-stack machine that lists only one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -34,6 +32,6 @@ def choose_addresses(
         return "", ""
     try:
         return resolve(target), ""
-    except (OSError, UnicodeError):  # The IDNA codec rejects names such as `a..b`.
+    except OSError, UnicodeError:  # The IDNA codec rejects names such as `a..b`.
         report(host_keys, f"the name {target!r} does not resolve; set the machine's ansible_host")
         return "", ""

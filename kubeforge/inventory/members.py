@@ -5,8 +5,6 @@ remaining machines, because the record is shared through the control plane and n
 on the admin host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

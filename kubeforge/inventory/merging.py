@@ -1,7 +1,5 @@
 """Merges the definitions of our mapping variables key by key, where Ansible keeps only the last; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The immutable model of machines and settings, with derived facts such as the etcd members."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 from collections.abc import Mapping

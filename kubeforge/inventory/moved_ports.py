@@ -1,7 +1,5 @@
 """Finds the flags and fields that move a port or path away from where an enabled feature expects it."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Decides whether the settings determine the Nodes' pod ranges. `component_flags` can override them."""
 
-from __future__ import annotations
-
 from kubeforge.config import network_plugins, schema
 from kubeforge.inventory import clouds
 

@@ -1,7 +1,5 @@
 """Reads the `value_files` of the CNI plugin's chart, which override what is derived from the settings."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

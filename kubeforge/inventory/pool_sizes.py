@@ -3,18 +3,13 @@
 Changing a pool's `count` in the inventory overrides the recorded size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
 from kubeforge import errors
 from kubeforge.config import cloud, local_machines, schema
 from kubeforge.state import local as states
-
-Pool = TypeVar("Pool", cloud.NodePool, local_machines.LocalPool)
 
 
 class PoolSize(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,7 +71,9 @@ def apply(settings: schema.ClusterSettings, sizes: PoolSizes) -> schema.ClusterS
     )
 
 
-def _with_recorded_size(pool: Pool, sizes: PoolSizes) -> Pool:
+def _with_recorded_size[Pool: (cloud.NodePool, local_machines.LocalPool)](
+    pool: Pool, sizes: PoolSizes
+) -> Pool:
     if pool.name not in sizes:
         return pool
     count, excluded_names = _effective_size(pool, sizes[pool.name])

@@ -3,8 +3,6 @@
 `playbooks/group_vars/all.yml` computes the same amounts from each machine's own memory.
 """
 
-from __future__ import annotations
-
 from kubeforge.config import kubelets, local_machines, schema
 
 MIB = 2**20

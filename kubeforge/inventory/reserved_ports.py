@@ -1,7 +1,5 @@
 """Lists the nodes' ports that LoadBalancer Services and the gateway must not take."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

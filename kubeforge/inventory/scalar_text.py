@@ -4,8 +4,6 @@ A hint says what is expected at a place in a document: the type of a setting, `A
 or Helm will interpret, or None in variables that are not ours, which keep Ansible's types.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import datetime
@@ -205,7 +203,7 @@ def quote_ini_value(text: str, hint: Any) -> str:
     try:
         tree = ast.parse(text.strip(), mode="eval").body
         value = ast.literal_eval(tree)
-    except (SyntaxError, ValueError, TypeError):
+    except SyntaxError, ValueError, TypeError:
         return text
     if hint is str and not isinstance(value, str | None):
         return repr(re.split(r"\s+#", text)[0])

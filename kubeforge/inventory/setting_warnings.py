@@ -1,7 +1,5 @@
 """Collects the warnings about a valid inventory, for the commands that plan or apply it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kubeforge.config import network_plugins

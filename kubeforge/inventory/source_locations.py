@@ -4,8 +4,6 @@ A key is a path as in a YAML inventory: `("all", "vars", "kubeforge", "pod_cidr"
 GROUP, "hosts", NAME, VARIABLE)` with our name of the group.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Sequence
@@ -98,7 +96,7 @@ class SourceLocations:
     def _find_in_ini(self, file: Path, host: str, group: str) -> tuple[str, Keys] | None:
         try:
             lines = text.decode(file.read_bytes(), str(file)).splitlines()
-        except (errors.ConfigError, OSError):
+        except errors.ConfigError, OSError:
             return None
         for number, line in enumerate(lines, start=1):
             key_match = re.match(r"\s*([^\s=]*)(?!\S)", line)

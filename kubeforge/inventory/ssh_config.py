@@ -3,8 +3,6 @@
 The inventory needs the user, to know whether to use sudo, and the host name behind an alias.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import pwd
@@ -42,7 +40,7 @@ def query_with_files(command: Sequence[str], host: str) -> tuple[dict[str, str],
             timeout=_QUERY_SECONDS,
             check=True,
         )
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return {}, []  # The login reports the cause.
     settings: dict[str, str] = {}
     for line in result.stdout.splitlines():
@@ -73,7 +71,7 @@ def may_set(machine: model.Machine, *keywords: str) -> bool:
     """Return whether ssh's configuration may have one of these keywords, which saves most queries."""
     try:
         arguments = connection.ssh_command(machine)
-    except (ValueError, RuntimeError):
+    except ValueError, RuntimeError:
         return False  # `validate_text` reports unbalanced quotes, and the login an unknown ~user.
     words = "|".join(keywords)
     if machine.variables.get("ansible_ssh_executable") or any(
@@ -161,7 +159,7 @@ def _can_reach_by_name(machine: model.Machine, resolve: Callable[[str], str], as
         return True
     try:
         resolve(machine.name)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return True
 

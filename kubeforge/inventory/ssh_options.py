@@ -3,8 +3,6 @@
 Source: ssh_config(5), "TOKENS".
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

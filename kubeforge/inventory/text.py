@@ -3,8 +3,6 @@
 Spaces and quotes are replaced only where they are syntax, never inside values. Line numbers do not change.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 

@@ -1,7 +1,5 @@
 """Finds the addresses of the admin host, for a machine with `ansible_connection: local`."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

@@ -1,7 +1,5 @@
 """Resolves and validates the `upstream` setting against the inventory's machines."""
 
-from __future__ import annotations
-
 from kubeforge.config import component_flags, decode, software, upstream
 from kubeforge.inventory import model
 

@@ -3,8 +3,6 @@
 Each error is one line that says where, what, why and what to do.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Validates the `kubelet` settings, alone and against the cluster-wide kubelet flags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.component_base import kubelet_configuration

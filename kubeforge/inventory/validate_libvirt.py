@@ -1,7 +1,5 @@
 """Checks the settings of `provider: libvirt` without contacting the hypervisor; pure."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

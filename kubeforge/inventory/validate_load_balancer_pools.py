@@ -1,7 +1,5 @@
 """Checks the `LoadBalancer` address pools for conflicts with other settings. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Validates the pod, Service and machine networks and the machines' addresses. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 from collections.abc import Iterator

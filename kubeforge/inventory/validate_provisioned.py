@@ -1,7 +1,5 @@
 """Validates cloud and pool settings before machines are planned from them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -5,8 +5,6 @@ A running cluster can have such a value in its inventory, so these errors are ke
 installation of a new cluster or machine.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import re
 import shlex

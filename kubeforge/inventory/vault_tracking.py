@@ -3,8 +3,6 @@
 Inline values, variable files, lookups and the `unvault` filter all end in `VaultLib.decrypt`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex
@@ -34,7 +32,7 @@ def _values(content: str, *, is_file: bool) -> Iterator[str]:
     """Yield the secret parts of a plaintext. The names in a file of variables are not secret."""
     try:
         document = yaml.compose(text.clean_yaml(content), yaml.CSafeLoader)
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         document = None
     is_mapping = isinstance(document, yaml.MappingNode)
     if document is not None and is_mapping:

@@ -4,8 +4,6 @@ Duplicate keys are rejected, because YAML would silently keep the last. Values w
 `!unsafe`) are read as literal text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

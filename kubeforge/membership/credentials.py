@@ -5,8 +5,6 @@ obtains during its removal. When the name is used again, they reject those that 
 Each change is recorded in the state first, from which every `up` and `restore` repeats it.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import shlex

@@ -1,7 +1,5 @@
 """Brings back members whose Node object was deleted. A kubelet registers only when it starts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -17,7 +15,7 @@ from kubeforge.inventory import members, model
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _LIST_SECONDS = 10.0
 _READY_SECONDS = 60.0
 _POLL_SECONDS = 0.5

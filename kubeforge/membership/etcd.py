@@ -3,8 +3,6 @@
 Source: https://etcd.io/docs/v3.5/op-guide/runtime-configuration/
 """
 
-from __future__ import annotations
-
 import json
 
 import paramiko

@@ -5,8 +5,6 @@ quorum. If too many members have moved for one to form, the member with the newe
 one, and the others join it again. Each keeps a copy of its previous data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
@@ -17,7 +15,7 @@ from kubeforge.membership import etcd
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 QUORUM_SECONDS = 30.0
 """How long the members get to elect a leader with their previous peer URLs."""
 _START_SECONDS = 300.0

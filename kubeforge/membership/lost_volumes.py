@@ -1,7 +1,5 @@
 """Detects volumes that the cluster still expects on a machine after it was replaced, or after a restore."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator
 

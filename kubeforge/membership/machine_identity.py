@@ -5,8 +5,6 @@ name alone. A machine is the member whose key it can show. Its own statements, s
 machine ID, count for nothing, and SSH host keys are often shared by the machines of one image.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import re
@@ -77,7 +75,7 @@ def owner(encoded: str, state: states.ClusterState) -> str:
         certificate = x509.load_pem_x509_certificate(pem)
         if not certificates.is_key_of(pem, certificate):
             return ""
-    except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:
         return ""
     for ca_name, ca in _cas(state):
         if certificates.is_issued_by(certificate, ca):

@@ -1,7 +1,5 @@
 """Decides whether etcd keeps its quorum when a member is removed. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

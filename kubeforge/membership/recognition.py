@@ -1,7 +1,5 @@
 """Decides whether the machine at a member's new address is that member, a copy of it or a replacement."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping
 

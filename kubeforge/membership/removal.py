@@ -3,8 +3,6 @@
 An interrupted removal can be repeated, because a machine stays recorded as a member until the last step.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 
@@ -25,7 +23,7 @@ from kubeforge.state import identity, journal, revocations
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 
 
 def already_removed(

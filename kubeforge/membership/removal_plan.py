@@ -1,14 +1,12 @@
 """Decides which machines move or must be removed, and whether that is safe. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
 from kubeforge.inventory import clouds, members, model
 
-Members = Mapping[str, members.Member]
+type Members = Mapping[str, members.Member]
 _IF_LOST = "; if they are lost, run kubeforge restore FILE, or kubeforge up --start-empty"
 
 

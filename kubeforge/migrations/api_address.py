@@ -1,7 +1,5 @@
 """Changes `api.host`, `api.port` and `api.vip`."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import socket

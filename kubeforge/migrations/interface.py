@@ -1,7 +1,5 @@
 """What each kind of migration provides, and what its steps receive."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
@@ -14,7 +12,7 @@ from kubeforge.state import journal
 from kubeforge.state import local as states
 from kubeforge.workloads import recovery
 
-Values = dict[str, str]
+type Values = dict[str, str]
 """The settings that a kind covers, by name and as text."""
 
 
@@ -52,7 +50,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     """Set if workloads may go down. Pass it to `eviction.evict_pods`."""
 
 
-Action = Callable[[Run], None]
+type Action = Callable[[Run], None]
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):

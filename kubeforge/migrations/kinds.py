@@ -1,7 +1,5 @@
 """The kinds of migration, and which of them an inventory asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kubeforge import errors

@@ -7,8 +7,6 @@ Nodes are then drained and switched one at a time, and the new plugin takes the 
 The old plugin's add-on is not applied again, because its entry in the inventory may be gone.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Mapping, Sequence
 

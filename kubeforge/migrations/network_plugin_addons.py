@@ -1,7 +1,5 @@
 """Installs and uninstalls the plugins' add-ons, and decides on which nodes their DaemonSets run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ CIDR, even from another node's range. For the duration of the change, each node 
 its own range, so that Calico needs no others, and blocks in another node's range are vacated.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
 

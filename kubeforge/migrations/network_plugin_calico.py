@@ -4,8 +4,6 @@ Source: Calico's libcalico-go/lib/ipam and lib/backend/model/block_affinity.go, 
 flannel migration controller.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Finds what prevents a change of the CNI plugin, and what it will cost. It changes nothing."""
 
-from __future__ import annotations
-
 import collections
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence

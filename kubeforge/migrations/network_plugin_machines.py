@@ -1,7 +1,5 @@
 """Runs the collection's program `network_plugin` on the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

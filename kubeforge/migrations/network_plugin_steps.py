@@ -1,9 +1,6 @@
 """The actions of the steps that change the CNI plugin. Each works from what it finds in the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import TypeVar
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
@@ -24,7 +21,6 @@ from kubeforge.workloads import controllers
 _BETWEEN_PLUGINS = "none"
 RESTART_SECONDS = 120.0
 """How long the pods that stayed on a node get to recover, before the next node's turn comes anyway."""
-_Result = TypeVar("_Result")
 
 
 def plugins_of(change: interface.Change) -> tuple[str, str]:
@@ -44,7 +40,7 @@ def can_take_any_pod(node: Object) -> bool:
     )
 
 
-def _call(run: interface.Run, requests: Callable[[rest.Client], Awaitable[_Result]]) -> _Result:
+def _call[Result](run: interface.Run, requests: Callable[[rest.Client], Awaitable[Result]]) -> Result:
     return node_by_node.call(run.state, requests)
 
 

@@ -4,11 +4,8 @@ The node that is being changed has an annotation, so any admin host can continue
 another one, because every rollout uncordons their nodes, and a change may include a rollout.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -56,8 +53,6 @@ asyncio.run(main(*sys.argv[1:]))
 
 _API_HINT = "check the cluster with kubeforge status, and run kubeforge up again"
 
-_Result = TypeVar("_Result")
-
 
 class NodeChange(msgspec.Struct, frozen=True, kw_only=True):
     """What happens to each node.
@@ -79,9 +74,9 @@ class NodeChange(msgspec.Struct, frozen=True, kw_only=True):
     old_pods_keep_working: bool = False
 
 
-def call(
-    state: states.ClusterState, requests: Callable[[rest.Client], Awaitable[_Result]], hint: str = ""
-) -> _Result:
+def call[Result](
+    state: states.ClusterState, requests: Callable[[rest.Client], Awaitable[Result]], hint: str = ""
+) -> Result:
     """Send `requests`, which must be safe to repeat, and retry while the API is unavailable.
 
     Raises: errors.VerifyError.

@@ -5,8 +5,6 @@ then gets a new range. Meanwhile the controller manager allocates none: upstream
 while a Node's range is outside its CIDR, and neither knows of ranges that old pods still use.
 """
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import shlex

@@ -5,8 +5,6 @@ A pool's CIDR is immutable, and pools must not overlap. Pools outside both CIDRs
 Source: Calico's node/pkg/allocateip (tunnel addresses) and libcalico-go/lib/clientv3/ippool.go (deletion).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Finds what prevents a change of the pod CIDR, and what the administrator has to know before it."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ kube-system. The objects that the Node owns are detached meanwhile, or the garba
 them.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import AsyncIterator, Collection, Sequence

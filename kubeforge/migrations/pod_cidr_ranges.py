@@ -1,7 +1,5 @@
 """Decides which Nodes need another range when the pod CIDR or the mask size changes, and which. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """A migration's record in the journal: its changes and the current step."""
 
-from __future__ import annotations
-
 import msgspec
 
 from kubeforge.migrations import interface

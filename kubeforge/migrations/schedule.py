@@ -1,7 +1,5 @@
 """Decides which steps remain, and which inventory each of them applies. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import msgspec

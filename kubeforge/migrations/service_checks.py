@@ -1,7 +1,5 @@
 """Finds what would keep Services from moving to other cluster IPs. It changes nothing."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterator, Sequence
 

@@ -3,11 +3,8 @@
 Source: https://kubernetes.io/docs/tasks/network/reconfigure-default-service-ip-ranges/
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -29,7 +26,6 @@ from kubeforge.workloads import controllers, eviction
 DEFAULT_SERVICE_CIDR = "kubernetes"
 _CIDR, _DNS = "service_cidr", "dns.address"
 _REPLACEMENT_SECONDS = 120.0
-_Result = TypeVar("_Result")
 
 
 class ServiceCidr(interface.Kind):
@@ -232,11 +228,11 @@ async def _list_services_and_pods(api: rest.Client) -> tuple[list[Object], list[
     return (await api.list(SERVICES)).items, (await api.list(PODS)).items
 
 
-def _call(
+def _call[Result](
     state: states.ClusterState,
-    requests: Callable[[rest.Client], Awaitable[_Result]],
+    requests: Callable[[rest.Client], Awaitable[Result]],
     patience: api_session.Patience = api_session.Patience.NORMAL,
-) -> _Result:
+) -> Result:
     """Raises: errors.VerifyError."""
     return api_session.run(
         state,

@@ -5,8 +5,6 @@ cluster IPs, and nothing else of it. Each write leaves everything reachable, who
 KubeForge's API server allows these two writes. For others, see `service_ips.detour`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Collection, Sequence
 from http import HTTPStatus

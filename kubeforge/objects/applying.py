@@ -1,7 +1,5 @@
 """Writes one built-in object with server-side apply, which removes the fields that are no longer desired."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

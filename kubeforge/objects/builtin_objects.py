@@ -4,8 +4,6 @@
 before their bootstrap token exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime
@@ -44,7 +42,7 @@ from kubeforge.state import identity, journal
 from kubeforge.state import local as states
 from kubeforge.workloads import eviction, stale_nodes
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 TOKEN_TTL = datetime.timedelta(hours=2)
 """The bootstrap token's lifetime. It matters only after an aborted run; a complete run deletes the token."""
 API_DEADLINE = 90.0
@@ -193,7 +191,7 @@ async def _apply_when_api_ready(
             await api.raw("GET", "/readyz")
             # Disabled add-ons keep their permissions until their services have stopped.
             return tuple(await _apply_objects(api, inventory, state, token, dry_run=False, removes=False))
-        except (rest.Unavailable, api_errors.StatusError):
+        except rest.Unavailable, api_errors.StatusError:
             # A server that responds slowly needs its CPU time to start.
             await asyncio.to_thread(stop.wait, max(POLL_SECONDS, min(10.0, 4 * (waiting.now() - start_time))))
     return ()

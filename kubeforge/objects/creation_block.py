@@ -3,8 +3,6 @@
 Any controller may recreate a Service or a PVC, so the API server rejects them with an admission policy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 

@@ -4,8 +4,6 @@ One template serves all clouds. The controllers run on the control plane, which 
 the host network, because the metadata service does not respond to pods.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from kubeforge.config import providers, schema

@@ -4,8 +4,6 @@ cluster-dns stands by while the Service has ready pods. A Service that loses its
 EndpointSlices of its pods, and its Endpoints object is mirrored into new ones until that is deleted too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api.meta import Object, labels_of, name_of

@@ -3,8 +3,6 @@
 Source: kubernetes.io/docs/reference/using-api/server-side-apply, and client-go's util/csaupgrade.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any
@@ -12,7 +10,7 @@ from typing import Any
 from control_plane.api.meta import Object
 from kubeforge.api_session import FIELD_MANAGER
 
-Fields = dict[str, Any]
+type Fields = dict[str, Any]
 """A FieldsV1 tree. `f:` names a field, `k:` and `v:` name a list item, and `.` is the parent itself."""
 
 

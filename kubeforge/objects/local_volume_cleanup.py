@@ -1,7 +1,5 @@
 """Deletes the volume and snapshot objects of removed machines, which no driver could finalize."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import errors as api_errors

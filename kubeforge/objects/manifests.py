@@ -1,7 +1,5 @@
 """Renders the templates of built-in objects, and compares them with live objects. No API requests."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

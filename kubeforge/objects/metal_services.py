@@ -1,7 +1,5 @@
 """Releases the Services of a removed `metal_load_balancer`, whose controller no longer runs to do so."""
 
-from __future__ import annotations
-
 from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import CLUSTER_ROLES, SERVICES

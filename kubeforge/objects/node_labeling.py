@@ -4,8 +4,6 @@ An annotation on the Node records those that came from the inventory, so that ot
 `node_updates` applies them without stopping a workload's pods at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec
@@ -139,7 +137,7 @@ def describe_change(what: str, old_node: Object, new_node: Object) -> str:
 def _as_yaml_reads(text: str) -> str:
     try:
         value = yaml_merges.safe_load(text)
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         return text
     return "" if value is None else str(value)
 
@@ -200,6 +198,6 @@ def _read_record(node: Object) -> _Record:
     """Return a Node's record. Without a valid one, only the labels that KubeForge patched are its own."""
     try:
         return msgspec.json.decode(annotations_of(node).get(RECORD_ANNOTATION, ""), type=_Record)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         patched = field_ownership.patched_fields(node).get("f:metadata", {}).get("f:labels", {})
         return _Record({key: value for key, value in labels_of(node).items() if f"f:{key}" in patched})

@@ -7,8 +7,6 @@ it with the inventory's labels and taints. Any later run does that too, whatever
 The coroutines raise rest.Unavailable and api_errors.StatusError.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 

@@ -4,8 +4,6 @@ Each object is its own record: it has the owner label, and one of our field mana
 alone proves nothing, because controllers and users copy labels.
 """
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object, labels_of
 
 MANAGED_BY_LABEL = ("app.kubernetes.io/managed-by", "kubeforge")

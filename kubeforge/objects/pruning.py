@@ -1,7 +1,5 @@
 """Finds the built-in objects that the cluster has and the inventory no longer needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api import errors as api_errors

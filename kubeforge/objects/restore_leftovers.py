@@ -3,8 +3,6 @@
 They are marked in the restored data itself, so `up` finishes the work of a restore that was interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """Keeps the cluster's record of revoked node credentials and the state's record equal."""
 
-from __future__ import annotations
-
 from control_plane.api import errors as api_errors
 from control_plane.api import node_credentials
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Decides which RuntimeClasses KubeForge maintains. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object, name_of

@@ -1,7 +1,5 @@
 """The components that Prometheus scrapes, and where they run; pure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kubeforge.config import monitoring

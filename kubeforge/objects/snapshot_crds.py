@@ -3,8 +3,6 @@
 They stay when node-storage is disabled, because deleting them would delete all VolumeSnapshots.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors as api_errors

@@ -1,7 +1,5 @@
 """Names the PVCs whose data a command is about to destroy, or that were lost with a machine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 

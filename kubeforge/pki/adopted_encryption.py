@@ -4,8 +4,6 @@ Each rule that encrypts with a local key gets one new key, and keeps its resourc
 that start with `identity` or `kms` stay as they are.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Decides the subject alternative names (SANs) of the API server's certificate."""
 
-from __future__ import annotations
-
 from kubeforge.config import families
 from kubeforge.inventory import model
 

@@ -1,7 +1,5 @@
 """Derives each joining node's bootstrap token from the secret of a run; pure."""
 
-from __future__ import annotations
-
 import hmac
 
 ALPHABET = "abcdefghijklmnopqrstuvwxyz0123456789"

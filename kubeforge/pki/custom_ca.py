@@ -1,7 +1,5 @@
 """Loads and validates a custom CA that is to replace one of the cluster's."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

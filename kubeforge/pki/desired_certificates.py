@@ -6,8 +6,6 @@ renew their own certificates (`control_plane.node.certificate_renewal`).
 Source: kubernetes.io/docs/setup/best-practices/certificates.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec
@@ -18,7 +16,7 @@ from kubeforge.config import node_storage
 from kubeforge.inventory import model
 from kubeforge.pki import apiserver_sans
 
-Ca = Literal["ca", "etcd/ca", "front-proxy-ca"]
+type Ca = Literal["ca", "etcd/ca", "front-proxy-ca"]
 CA_COMMON_NAMES: dict[Ca, str] = {
     "ca": "kubernetes",
     "etcd/ca": "etcd-ca",

@@ -9,8 +9,6 @@ During a rotation there are two keys, and the first encrypts; see `kubeforge.pki
 Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import secrets

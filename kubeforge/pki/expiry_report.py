@@ -1,7 +1,5 @@
 """Reads the expiry dates of the certificates on a machine from a script's output, and says when to warn."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import re
@@ -59,7 +57,7 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
             certificate = x509.load_pem_x509_certificate(base64.b64decode(text))
             expires, is_ca = certificate.not_valid_after_utc, certificate.issuer == certificate.subject
             starts = certificate.not_valid_before_utc
-        except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+        except ValueError, TypeError, KeyError, x509.InvalidVersion:
             continue
         yield Expiry(
             expires,

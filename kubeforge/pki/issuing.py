@@ -3,8 +3,6 @@
 If nothing is due, a second run changes no file. With `dry_run`, it only reports the changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools

@@ -1,7 +1,5 @@
 """Kubeconfig files, written deterministically."""
 
-from __future__ import annotations
-
 import base64
 
 from control_plane.lib.tls import certificates

@@ -1,7 +1,5 @@
 """Merges a cluster's admin kubeconfig into the user's own file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,7 +10,7 @@ from control_plane.lib.files import atomic_write
 from kubeforge import errors, paths, yaml_writer
 from kubeforge.state import local as states
 
-Document = dict[str, Any]
+type Document = dict[str, Any]
 _SECTIONS = ("clusters", "users", "contexts")
 
 

@@ -4,8 +4,6 @@
 `commands.rotation` applies each step to all machines before the next begins. The journal reads these files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

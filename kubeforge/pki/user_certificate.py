@@ -1,7 +1,5 @@
 """Issues a user's client certificate, whose subject has an organization for each group. No I/O."""
 
-from __future__ import annotations
-
 import datetime
 
 from cryptography import x509

@@ -3,8 +3,6 @@
 Source: RFC 7515, RFC 7518; `control_plane.apiserver.authentication.user_token` reads them.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 from collections.abc import Sequence

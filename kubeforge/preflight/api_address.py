@@ -1,7 +1,5 @@
 """The API address that a machine uses and serves, as part of its facts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Checks that machines meet the requirements of their roles, with one line for each error. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import msgspec

@@ -3,8 +3,6 @@
 Nodes route the pod CIDR to pods, and kube-proxy rejects connections to unassigned Service addresses.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

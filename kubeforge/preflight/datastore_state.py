@@ -3,8 +3,6 @@
 `SCRIPT` runs on the machine, with sudo in `$as` unless it runs as root. Everything else here is pure.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 

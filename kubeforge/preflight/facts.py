@@ -1,7 +1,5 @@
 """Collects a machine's facts with one read-only shell script that needs no Python."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import shlex
@@ -24,6 +22,7 @@ from kubeforge.preflight import (
 from kubeforge.preflight.supported_systems import RELEASES
 from kubeforge.software import end_of_life, installed
 from kubeforge.state import identity
+from kubeforge.state.identity import Machine
 
 SCRIPT = r"""
 export LC_ALL=C
@@ -243,7 +242,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     beside: dict[str, str] = {}
     listeners: tuple[Listener, ...] = ()
     memory_free: int = 0
-    identity: identity.Machine | None = None
+    identity: Machine | None = None
     former: str = ""
     authorities: frozenset[str] = frozenset()
     foreign: tuple[FoundFile, ...] = ()

@@ -1,7 +1,5 @@
 """A machine's interfaces, routes and name servers, as part of its facts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Checks what a machine with the bundled system packages has to have itself."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

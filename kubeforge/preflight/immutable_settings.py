@@ -1,7 +1,5 @@
 """Rejects changes to immutable settings by comparing them with the running services' flags. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping
 

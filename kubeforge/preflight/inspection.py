@@ -1,7 +1,5 @@
 """The stage that collects facts from all machines in parallel, and reports all errors together."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -25,7 +23,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 
 
 def run(
@@ -95,7 +93,7 @@ def cached_facts_outside_limit(
         cached_facts = msgspec.json.decode(
             (state.ansible_dir / "facts.json").read_bytes(), type=dict[str, facts.Facts]
         )
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         cached_facts = {}
     return {
         machine.name: cached_facts.get(machine.name)

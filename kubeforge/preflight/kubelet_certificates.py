@@ -1,7 +1,5 @@
 """Checks kubelet certificates: which nodes must still join, and whether all can be verified."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import ipaddress
@@ -18,8 +16,8 @@ from kubeforge.state import local as states
 from kubeforge.state import revocations
 
 UNIT = "kubelet.service"
-FactsByMachine = Mapping[str, facts.Facts]
-CaCertificates = Sequence[x509.Certificate]
+type FactsByMachine = Mapping[str, facts.Facts]
+type CaCertificates = Sequence[x509.Certificate]
 
 
 def nodes_needing_bootstrap(
@@ -44,7 +42,7 @@ def is_revoked(fact: facts.Facts, revocation: Revocation | None) -> bool:
         return False
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(fact.kubelet_client))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return False
     return revocations.was_revoked(certificate, revocation)
 
@@ -89,7 +87,7 @@ def node_name(fact: facts.Facts) -> str:
     """Return the Node that the kubelet's client certificate is for, or an empty string."""
     try:
         subject = x509.load_der_x509_certificate(base64.b64decode(fact.kubelet_client)).subject
-    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+    except ValueError, TypeError, KeyError, x509.InvalidVersion:
         return ""
     names = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return str(names[0].value).removeprefix("system:node:") if names else ""
@@ -105,7 +103,7 @@ def _load_if_valid(text: str, cas: CaCertificates, now: datetime.datetime) -> x5
     """Return the certificate if one of the CAs signed it and it is valid."""
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(text))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
     if not any(certificates.is_issued_by(certificate, ca) for ca in cas):
         return None

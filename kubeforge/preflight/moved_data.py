@@ -3,8 +3,6 @@
 Earlier releases accepted such flags. Without them, the service would start again with an empty directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from kubeforge.config import fixed_locations

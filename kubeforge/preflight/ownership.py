@@ -1,7 +1,5 @@
 """Decides whether a machine belongs to this cluster, another one or none. No I/O."""
 
-from __future__ import annotations
-
 from kubeforge.preflight import facts
 from kubeforge.state import identity
 

@@ -1,7 +1,5 @@
 """Checks what a node needs for its pods: a file system for overlayfs, and a suitable network. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kubeforge.config import schema, software

@@ -1,7 +1,5 @@
 """Decides which addresses a machine's services bind, and which existing listeners are in their way."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from kubeforge.config import families

@@ -1,7 +1,5 @@
 """Reads addresses, routes and listening ports from /proc, on a machine that has neither `ip` nor `ss`."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import ipaddress
@@ -27,7 +25,7 @@ fi 2>/dev/null
 """
 _MAX_ADDRESSES = 256
 _TEMPORARY_OR_DEPRECATED, _PERMANENT, _LOCAL_ROUTE = 0x21, 0x80, 0x80000000
-_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+type _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def _from_words(text: str) -> _Address:

@@ -1,7 +1,5 @@
 """Checks that each of `runtimes` can run on the nodes that it selects, and notes NVIDIA's runtime. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
 

@@ -4,8 +4,6 @@ The other machines' firewalls admit that address, and the machine's certificates
 reports it only when it joins, and cannot take one that is in use.
 """
 
-from __future__ import annotations
-
 import collections
 import ipaddress
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ KubeForge labels none of its files and does not turn on SELinux in containerd, s
 services and would not separate the containers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import msgspec

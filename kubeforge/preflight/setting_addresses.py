@@ -3,8 +3,6 @@
 It walks the whole schema, so a new setting is covered unless it is listed here.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import urllib.parse

@@ -1,7 +1,5 @@
 """Finds out whether a user's sudo works without a password, and whether it hangs on name resolution."""
 
-from __future__ import annotations
-
 import paramiko
 
 from kubeforge.inventory import model

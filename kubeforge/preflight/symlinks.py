@@ -1,7 +1,5 @@
 """Finds symlinks that lead into a directory which the services' units hide from them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from kubeforge.inventory import model

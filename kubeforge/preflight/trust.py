@@ -4,8 +4,6 @@ Root on a machine can report anything. So a machine describes only itself and th
 facts about the cluster come from the control plane. A worker that disagrees has drifted, and `up` repairs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

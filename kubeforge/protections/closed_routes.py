@@ -1,7 +1,5 @@
 """Finds the routes that are served only because a protection that they ask for is ignored. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of

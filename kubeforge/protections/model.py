@@ -1,7 +1,5 @@
 """What the checks read and what they find. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds the `auth-url` annotations and ExternalName backends that leave their namespace. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from control_plane.api.meta import ObjectKey, annotations_of, key_of, namespace_of

@@ -1,7 +1,5 @@
 """Finds the hosts that need several namespaces, before hosts become exclusive. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

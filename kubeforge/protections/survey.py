@@ -4,8 +4,6 @@ A protection that is in force is not checked. What conflicts with it does not wo
 otherwise block `up` by creating such an object.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 

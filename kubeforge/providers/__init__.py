@@ -1,7 +1,5 @@
 """Creates machines as local containers, libvirt VMs or cloud instances; see `interface`."""
 
-from __future__ import annotations
-
 from kubeforge.config import providers
 from kubeforge.providers import interface
 

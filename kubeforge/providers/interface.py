@@ -10,8 +10,6 @@ by name. Bare metal needs none. Every provider keeps these invariants:
 - All calls block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal, Protocol
@@ -19,9 +17,10 @@ from typing import Literal, Protocol
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import cloud, libvirt
+from kubeforge.config.cloud import CloudSettings
+from kubeforge.config.libvirt import LibvirtSettings
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 """Called from any thread as `progress(machine, step)`. An empty name means all machines."""
 
 
@@ -76,8 +75,8 @@ class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
     state_dir: Path
     provider: str = "none"
     local: LocalSettings = LocalSettings()
-    cloud: cloud.CloudSettings = cloud.CloudSettings()
-    libvirt: libvirt.LibvirtSettings = libvirt.LibvirtSettings()
+    cloud: CloudSettings = CloudSettings()
+    libvirt: LibvirtSettings = LibvirtSettings()
     cache_dir: Path | None = None
     """Where downloads are kept for all clusters."""
     backup_target: str = ""

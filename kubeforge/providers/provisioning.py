@@ -1,7 +1,5 @@
 """Converts the inventory to machine specs for a provider, and adds the results to the inventory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

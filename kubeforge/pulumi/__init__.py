@@ -4,8 +4,6 @@ They create the machines, network and load balancer, and output what `kubeforge 
 cloud's package, a KubeForge extra that is imported on first use.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.metadata
 import sys

@@ -1,7 +1,5 @@
 """Helpers for the clouds' credential checks, including detection of an instance identity."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 _DMI = Path("/sys/class/dmi/id")

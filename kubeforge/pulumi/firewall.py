@@ -4,8 +4,6 @@ Everything not listed is closed. The cloud-controller-manager opens node ports f
 traffic between nodes is encapsulated in VXLAN.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 The flags mirror `roles/kube_apiserver/vars/main.yml` and `roles/kube_controller_manager/vars/main.yml`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Formats the report of a rehearsal. No I/O."""
 
-from __future__ import annotations
-
 from control_plane.lib import rehearsal_protocol as protocol
 
 _SECTIONS: tuple[tuple[protocol.Severity, str, int], ...] = (

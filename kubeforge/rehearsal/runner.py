@@ -1,7 +1,5 @@
 """Starts the process that holds the private copy, feeds it a snapshot, and returns its report."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import subprocess
@@ -18,7 +16,7 @@ from kubeforge.dev import launch
 from kubeforge.inventory import model
 from kubeforge.rehearsal import snapshot
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 
 PACKAGES = {
     "jwt": "pyjwt",
@@ -105,9 +103,7 @@ def _write_to_stdin(process: subprocess.Popen[bytes], data: bytes) -> bool:
     return True
 
 
-def _feed_snapshot(
-    process: subprocess.Popen[bytes], parts: Generator[bytes, None, None], progress: Progress
-) -> None:
+def _feed_snapshot(process: subprocess.Popen[bytes], parts: Generator[bytes], progress: Progress) -> None:
     size, reported_at = 0, waiting.now()
     with contextlib.closing(parts):
         for chunk in parts:

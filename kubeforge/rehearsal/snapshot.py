@@ -1,7 +1,5 @@
 """Streams a snapshot of the cluster's datastore from a control-plane machine over SSH."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from importlib import resources
 from pathlib import Path
@@ -32,9 +30,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
 
 
-def stream_snapshot(
-    machine: model.Machine, source: Source, known_hosts: Path
-) -> Generator[bytes, None, None]:
+def stream_snapshot(machine: model.Machine, source: Source, known_hosts: Path) -> Generator[bytes]:
     """Yield the output of `remote_program.py` in parts.
 
     Raises: errors.MachineError, also after the first part.

@@ -5,8 +5,6 @@ Admin kubeconfigs are excluded, because each administrator issues their own. Clo
 SSH keys are included only in encrypted archives, which cannot be read or altered without the passphrase.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import re
@@ -49,7 +47,7 @@ _TEMPORARY_PATTERNS = ("pki/bootstrap-token", f"files/*/{states.BOOTSTRAP_KUBECO
 _ARCHIVE_NAME_PATTERN = re.compile(
     r"(?P<revision>\d{1,9})-(?P<digest>[0-9a-f]{16})\.tar\.gz(?P<sealed>\.vault)?"
 )
-Files = Mapping[str, bytes]
+type Files = Mapping[str, bytes]
 
 
 class Revision(msgspec.Struct, frozen=True, order=True):

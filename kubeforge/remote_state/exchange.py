@@ -1,7 +1,5 @@
 """Pushes and pulls the state, without overwriting changes that only one side has."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import tempfile

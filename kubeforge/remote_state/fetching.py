@@ -1,7 +1,5 @@
 """Updates the local state from the control plane before a command runs."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Sequence

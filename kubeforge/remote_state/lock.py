@@ -4,8 +4,6 @@ No clocks are compared and nothing needs cleanup. If the admin host crashes, sle
 process exits within LEASE and the kernel releases the file. So does a reboot.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 
@@ -109,5 +107,5 @@ class MachineLock:
         try:
             self._remote_command.channel.shutdown_write()
             self._remote_command.stdout.read()
-        except (OSError, EOFError, paramiko.SSHException):
+        except OSError, EOFError, paramiko.SSHException:
             return  # the lease expires anyway

@@ -1,7 +1,5 @@
 """The archives on control-plane machines, over SSH: `/etc/kubeforge/state/<revision>-<digest>.tar.gz`."""
 
-from __future__ import annotations
-
 import base64
 
 import msgspec

@@ -4,8 +4,6 @@ Any login can add a pin, also without the cluster's lock. So the shared state ha
 and a pull applies only what another admin host has changed in that copy.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kubeforge.remote_state import archive

@@ -3,8 +3,6 @@
 Otherwise `up` would see its own copies as expiring, and replace fresh certificates on all machines.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import re
@@ -76,7 +74,7 @@ def _stored_certificate(
             key, certificate = (base64.b64decode(values[part]) for part in (b"key", b"certificate"))
         if not certificates.is_key_of(key, x509.load_pem_x509_certificate(certificate)):
             return None
-    except (KeyError, ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except KeyError, ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:
         return None
     return certificate_files.StoredCertificate(old.path, certificates.Pair(certificate, key))
 

@@ -1,7 +1,5 @@
 """Decides whether the local or the remote state is newer, from the revision last synced."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec
@@ -11,7 +9,7 @@ from kubeforge.remote_state import archive
 from kubeforge.state import encryption
 from kubeforge.state import local as states
 
-SyncStatus = Literal["same", "fetch", "newer", "apart"]
+type SyncStatus = Literal["same", "fetch", "newer", "apart"]
 """`fetch`: the remote state is newer. `newer`: the local one is. `apart`: they have diverged."""
 
 
@@ -31,7 +29,7 @@ class LastSync(msgspec.Struct, frozen=True, omit_defaults=True):
 def read(state: states.ClusterState) -> LastSync | None:
     try:
         return msgspec.json.decode(state.revision_file.read_bytes(), type=LastSync)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None  # the contents are compared instead
 
 

@@ -3,8 +3,6 @@
 Machines that are unreachable or do not exist yet are retried for as long as the command runs.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import datetime
@@ -58,7 +56,7 @@ class _LockKeeper:
             self._machine_lock = lock.MachineLock(client, self.machine, self._session.lock_holder)
             self._allows_one_session = _refuses_session(client)
             self.ssh_client = client  # Another thread may use it from here on.
-        except (ssh.Unreachable, lock.LockLost):
+        except ssh.Unreachable, lock.LockLost:
             self._close_connection()
 
     def client_for_commands(self) -> paramiko.SSHClient | None:

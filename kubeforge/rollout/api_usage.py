@@ -3,8 +3,6 @@
 It changes nothing. Each finding is one line for the user, and so is each part that could not be checked.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

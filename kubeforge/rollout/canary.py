@@ -1,7 +1,5 @@
 """Runs a pod on a changed node. Resolving a name needs the runtime, the pod network, Services and DNS."""
 
-from __future__ import annotations
-
 import contextlib
 
 from control_plane.api import errors as api_errors

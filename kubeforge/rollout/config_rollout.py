@@ -7,8 +7,6 @@ files back, and the rest is untouched. Where they can, workers get what the firs
 and each starts as soon as another has passed its checks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -319,7 +317,7 @@ class _Rollout:
         try:
             with draining.drain_nodes_during_block(self._inventory, self._state, names, self._progress):
                 yield
-        except (errors.ConvergeError, errors.VerifyError):
+        except errors.ConvergeError, errors.VerifyError:
             with contextlib.suppress(errors.VerifyError):  # the next run uncordons them
                 draining.uncordon_drained_nodes(self._state)
             raise

@@ -1,7 +1,5 @@
 """Drains nodes before a disruptive change, and uncordons them afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator
 

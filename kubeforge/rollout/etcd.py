@@ -5,8 +5,6 @@ The steps follow from the versions that the members run, so the next run resumes
 Source: https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import json

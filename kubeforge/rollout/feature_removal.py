@@ -4,8 +4,6 @@ Their unit files are the record that they are still there. Until this rollout ha
 files, open ports and API objects, so a failed or interrupted run starts them again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 
@@ -19,7 +17,7 @@ from kubeforge.preflight import facts
 from kubeforge.rollout import config_rollout, rollout, waves
 from kubeforge.state import local as states
 
-Leaving = Mapping[str, list[Feature]]
+type Leaving = Mapping[str, list[Feature]]
 """Features by machine."""
 
 

@@ -1,10 +1,7 @@
 """Tests with real objects that what worked for users before a wave still works after it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from typing import TypeVar
 
 from control_plane.client import rest
 from kubeforge import api_session
@@ -16,7 +13,6 @@ from kubeforge.state import local as states
 _POD_PATH_UNITS = frozenset({"containerd", "kube-apiserver", "kube-network", "kube-proxy", "kubelet"})
 _SETTLE_SECONDS = 5.0
 """Seconds that a new Service may take to work."""
-_Result = TypeVar("_Result")
 
 
 class FunctionGate:
@@ -60,7 +56,7 @@ class FunctionGate:
                 results = self._check_controllers()
                 self._working_controllers = {name for name, problem in results.items() if not problem}
 
-    def _test(self, work: Callable[[rest.Client], Awaitable[_Result]]) -> _Result:
+    def _test[Result](self, work: Callable[[rest.Client], Awaitable[Result]]) -> Result:
         """Each attempt has a new namespace, so a temporary failure need not turn the check off."""
         return api_session.run(self._state, work, repeatable=True)
 

@@ -4,8 +4,6 @@ They are an annotation of an IngressClass, and change for all nodes at once. The
 they serve both the old and the new ports until the annotation has changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from control_plane.api import errors as api_errors

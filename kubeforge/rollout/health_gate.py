@@ -1,7 +1,5 @@
 """Decides whether a rollout may continue after a wave. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec

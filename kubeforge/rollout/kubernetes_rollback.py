@@ -4,8 +4,6 @@ A machine keeps the binary that was running when a new one was installed, so a r
 works from any admin host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

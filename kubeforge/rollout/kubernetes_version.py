@@ -7,8 +7,6 @@ that its machine already has. No progress is recorded, because the running binar
 Source: https://kubernetes.io/releases/version-skew-policy/#supported-component-upgrade-order
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Collection, Iterator, Mapping

@@ -4,8 +4,6 @@ A rollback restores the units and configuration files from before the upgrade. T
 values, which no longer fit the Services, pods, certificates and machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Lets a changed scheduler or controller manager lead, because a standby's mistakes do not show."""
 
-from __future__ import annotations
-
 import contextlib
 
 from control_plane.api.meta import Object
@@ -52,6 +50,6 @@ def hand_over(inventory: model.Inventory, state: states.ClusterState, unit: str,
             with contextlib.suppress(waiting.TimedOut):
                 while (holder := read_holder()) in ("", previous_holder):
                     wait.sleep_sync("waiting for a new leader")
-    except (api_session.ApiError, ssh.Unreachable):
+    except api_session.ApiError, ssh.Unreachable:
         return False
     return holder.lower().startswith(prefix)

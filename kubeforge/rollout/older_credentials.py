@@ -4,8 +4,6 @@ Their CSR approver renews kube-proxy's certificate only if it names no node. The
 the gateway on every node, and never update the subjects of its RoleBindings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Collection

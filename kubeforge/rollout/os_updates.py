@@ -1,7 +1,5 @@
 """Installs OS updates and reboots where necessary, one wave of machines at a time."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Sequence
 

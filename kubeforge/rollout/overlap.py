@@ -1,13 +1,9 @@
 """Runs the waves of a rollout that may overlap."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any, TypeVar
-
-_Result = TypeVar("_Result")
+from typing import Any
 
 
 class Threads:
@@ -19,8 +15,8 @@ class Threads:
     def __init__(self) -> None:
         self._running: set[futures.Future[Any]] = set()
 
-    def start(self, name: str, work: Callable[[], _Result]) -> futures.Future[_Result]:
-        future = futures.Future[_Result]()
+    def start[Result](self, name: str, work: Callable[[], Result]) -> futures.Future[Result]:
+        future = futures.Future[Result]()
 
         def run() -> None:
             try:

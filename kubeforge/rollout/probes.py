@@ -4,8 +4,6 @@ They are in namespaces of their own, so users' NetworkPolicies and quotas do not
 the next verification deletes those namespaces.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Rolls back to the previous release, from the copy that each machine keeps."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 

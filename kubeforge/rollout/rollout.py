@@ -1,7 +1,5 @@
 """Changes machines in waves, and stops at a wave that does not recover."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools
@@ -22,8 +20,8 @@ from kubeforge.rollout.waves import Wave
 from kubeforge.state import journal
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
-Change = Callable[[Wave], None]
+type Progress = Callable[[str, str], None]
+type Change = Callable[[Wave], None]
 DEADLINE = 120.0
 """Seconds that the API, nodes and services may take to work again, on an ordinary machine."""
 POLL = 0.5

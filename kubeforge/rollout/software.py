@@ -1,7 +1,5 @@
 """Finds the changes of third-party software for `up` and `plan`, with every download verified."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec

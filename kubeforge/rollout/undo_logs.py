@@ -4,8 +4,6 @@ Such a change has not passed its checks. An upgrade would take its harm for an e
 after a rollback its undo log would bring back the newer release's files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Sequence

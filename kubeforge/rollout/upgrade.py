@@ -1,7 +1,5 @@
 """Upgrades a running cluster to this release: a backup, then one wave of machines at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Collection, Mapping

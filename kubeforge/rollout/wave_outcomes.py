@@ -1,7 +1,5 @@
 """Tracks how each wave of a rollout has ended, and explains a rollout that has stopped."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Container, Iterator, Sequence

@@ -6,8 +6,6 @@ rollback reverses the order, so that nodes are never newer than the API servers.
 Source: Kubernetes' version skew policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Renews everything in the running cluster that depends on an old key, before the key is removed."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import functools
@@ -9,7 +7,6 @@ import hashlib
 import json
 from collections.abc import Callable, Collection, Sequence
 from http import HTTPStatus
-from typing import TypeVar
 
 import msgspec
 from cryptography import x509
@@ -28,8 +25,7 @@ from kubeforge.remote_state import machines
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
-ResultT = TypeVar("ResultT")
+type Progress = Callable[[str, str], None]
 DEADLINE = 300.0
 """Seconds to wait for pods' new tokens, which kubelets write when they start."""
 TOKEN_REREAD_SECONDS = 70.0
@@ -214,7 +210,7 @@ def renew_kubelet_certificates(
         )
 
 
-def _run_on_machines(
+def _run_on_machines[ResultT](
     targets: Sequence[model.Machine], function: Callable[[model.Machine], ResultT]
 ) -> tuple[ResultT, ...]:
     """Call `function` for all machines in parallel.
@@ -280,6 +276,6 @@ def _jwt_key_id(header: str) -> str:
     """Return the key ID in a JWT header, or an empty string if the text only resembles one."""
     try:
         decoded_header = msgspec.json.decode(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     return str(decoded_header.get("kid", "")) if isinstance(decoded_header, dict) else ""

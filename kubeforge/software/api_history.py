@@ -3,8 +3,6 @@
 `scripts/api_history.py` generates the table. Everything here is pure, apart from reading it.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re
@@ -80,7 +78,7 @@ def written_versions(obj: meta.Object) -> set[tuple[str, str]]:
     }
     try:
         applied_version = json.loads(meta.annotations_of(obj)[_LAST_APPLIED])["apiVersion"]
-    except (KeyError, TypeError, ValueError, RecursionError):
+    except KeyError, TypeError, ValueError, RecursionError:
         return versions  # The annotation is optional, and users can write anything into it.
     if isinstance(applied_version, str) and applied_version not in dict(versions):
         versions.add((applied_version, "kubectl apply"))

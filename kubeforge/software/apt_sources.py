@@ -4,8 +4,6 @@ The host's own mirror is preferred, because it is known to be reachable. The fal
 public archive.
 """
 
-from __future__ import annotations
-
 import math
 import platform
 import re

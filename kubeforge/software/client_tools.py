@@ -3,8 +3,6 @@
 A program of the same name that the user has installed is neither replaced nor shadowed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import filecmp
 import shlex

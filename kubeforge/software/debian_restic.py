@@ -3,8 +3,6 @@
 Debian 12 and Ubuntu 24.04 have one that fills in sparse files. This one needs only glibc 2.34 of the machine.
 """
 
-from __future__ import annotations
-
 import lzma
 import tarfile
 from collections.abc import Callable

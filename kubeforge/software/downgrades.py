@@ -1,7 +1,5 @@
 """Rejects downgrades of etcd and containerd that could make their data unreadable. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kubeforge.config import software

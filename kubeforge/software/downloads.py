@@ -3,8 +3,6 @@
 The checksum is the only thing that is trusted, so a mirror may use plain HTTP.
 """
 
-from __future__ import annotations
-
 import http.client
 import re
 import urllib.error
@@ -16,7 +14,7 @@ from kubeforge.config import software
 from kubeforge.paths import expand_home
 from kubeforge.software.bundle import cache, downloads
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 _TIMEOUT = 60.0
 
 

@@ -6,8 +6,6 @@ Source: https://github.com/containerd/containerd/blob/main/RELEASES.md,
 https://etcd.io/docs/v3.7/op-guide/versioning/, https://etcd.io/blog/2026/etcd-370-beta/
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Finds out which packages a machine's units run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ Each package gets its own directory on the machine, named after its content. A u
 version by naming another directory, so a rollout can revert that like any other change of a unit.
 """
 
-from __future__ import annotations
-
 import bz2
 import fnmatch
 import gzip

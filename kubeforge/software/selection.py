@@ -1,7 +1,5 @@
 """Provides the third-party packages that each machine needs, before any machine is changed."""
 
-from __future__ import annotations
-
 import functools
 import platform
 from collections.abc import Mapping

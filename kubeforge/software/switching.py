@@ -1,7 +1,5 @@
 """Decides what a switch between our components and upstream's binaries changes and risks. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
@@ -11,7 +9,7 @@ from kubeforge.inventory import model
 from kubeforge.inventory import upstream as selection
 from kubeforge.software import installed, version_skew
 
-Layout = dict[tuple[str, str], str]
+type Layout = dict[tuple[str, str], str]
 """Upstream's version by machine and component, or "" for our service."""
 _API, _CONTROLLERS = "kube-apiserver", "kube-controller-manager"
 

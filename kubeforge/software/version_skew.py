@@ -3,8 +3,6 @@
 Source: https://kubernetes.io/releases/version-skew-policy/
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kubeforge.config import software, upstream

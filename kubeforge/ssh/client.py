@@ -1,7 +1,5 @@
 """Runs commands on machines. OpenSSH logs in, so that it works wherever `ssh` and Ansible do."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

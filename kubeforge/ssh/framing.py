@@ -4,8 +4,6 @@ A greeting in ~/.bashrc, or a wrapper around the shell, writes to the same strea
 command prints a random marker before and after its output, and only what lies between them is read.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import secrets

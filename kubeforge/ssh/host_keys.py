@@ -3,8 +3,6 @@
 `trust` combines it with the user's own files.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

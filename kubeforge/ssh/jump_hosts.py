@@ -4,8 +4,6 @@ ssh passes none of its options on to the ssh that connects to the jump host. It 
 so `proxy_shell.sh` can add an option.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

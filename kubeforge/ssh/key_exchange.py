@@ -3,8 +3,6 @@
 OpenSSH 9.0 to 9.8 prefer sntrup761, and need 90 ms of CPU time for it, which is most of a login.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re

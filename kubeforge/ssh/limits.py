@@ -1,7 +1,5 @@
 """Bounds what a machine may print and how long it may take, because root there can send anything."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -1,7 +1,5 @@
 """Turns the messages of a failed ssh into a cause and a remedy; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -5,8 +5,6 @@ machine once. A master has one borrower at a time, which keeps us below the serv
 run of Ansible borrows them too. Other runs have their own masters, which outlive the command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools
@@ -101,7 +99,7 @@ class Master:
                 contextlib.closing(self.open_session("exit", [null.fileno()] * 3, _PROBE_SECONDS)) as probe,
             ):
                 return probe.wait(_PROBE_SECONDS) not in (None, sessions.SSH_FAILED)
-        except (TimeoutError, paramiko.SSHException):
+        except TimeoutError, paramiko.SSHException:
             return False
 
     def close(self) -> None:

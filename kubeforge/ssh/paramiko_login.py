@@ -3,8 +3,6 @@
 KubeForge's own commands do not use this, because paramiko understands only a part of ssh_config(5).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import paramiko

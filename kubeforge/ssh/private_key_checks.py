@@ -1,7 +1,5 @@
 """Checks private key files for `ssh`, which is stricter than paramiko and does not explain errors."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 As with paramiko, errors of the connection have no errno, which distinguishes them from local errors.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -4,8 +4,6 @@ Each child has its own session: it cannot prompt on the terminal, and Ctrl-C lea
 cluster lock has been released over it. One supervisor process stops all that are left when we exit.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -5,8 +5,6 @@ The master copies the command's input and output to file descriptors that we pas
 Source: OpenSSH's PROTOCOL.mux, version 4, which has not changed since OpenSSH 5.4.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading
@@ -99,7 +97,7 @@ class Session:
                 self._socket.settimeout(timeout)
                 try:
                     kind, body = self._read_message()
-                except (TimeoutError, BlockingIOError):
+                except TimeoutError, BlockingIOError:
                     return None
                 if kind == _EXIT_MESSAGE:
                     self._exit_code = int.from_bytes(body[4:8])

@@ -6,8 +6,6 @@ the pins are left out for a host that the user's files know. Those files are onl
 Source: ssh_config(5), and "SSH_KNOWN_HOSTS FILE FORMAT" in sshd(8).
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os
@@ -21,7 +19,7 @@ from kubeforge.inventory import connection, model, ssh_config, ssh_options
 from kubeforge.ssh import host_keys
 
 _LOOKUP_SECONDS = 30.0
-_Stamps = tuple[tuple[int, int] | None, ...]
+type _Stamps = tuple[tuple[int, int] | None, ...]
 
 
 class UserTrust(msgspec.Struct, frozen=True):
@@ -140,7 +138,7 @@ def _find_entries(name: str, files: Iterable[Path]) -> list[tuple[str, str]]:
                 timeout=_LOOKUP_SECONDS,
                 check=False,  # It fails if there is no entry.
             ).stdout
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             continue  # ssh reads the file all the same, and rejects a key that differs from its entry.
         for words in map(str.split, output.splitlines()):
             marker = words.pop(0) if words and words[0].startswith("@") else ""

@@ -4,8 +4,6 @@
 which other users could read.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 A key that a rotation takes from the API servers is retired, never deleted, because backups may need it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

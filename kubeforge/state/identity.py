@@ -3,8 +3,6 @@
 Names need not be unique, so the first `up` generates an ID.
 """
 
-from __future__ import annotations
-
 import datetime
 import getpass
 import hashlib
@@ -49,7 +47,7 @@ def parse_machine(text: str) -> Machine | None:
     """Return the content of `machine.json`, or None if the text is missing or invalid."""
     try:
         machine = msgspec.json.decode(text, type=Machine)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return machine if not machine.release or is_release_name(machine.release) else None
 
@@ -144,7 +142,7 @@ def current_administrator() -> str:
     """Return `user@host` for the current administrator."""
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # in a container, say, whose user has no name
+    except KeyError, OSError:  # in a container, say, whose user has no name
         user = str(os.getuid())
     return f"{user}@{os.uname().nodename}"
 

@@ -7,20 +7,16 @@ adoptions and rotations are therefore read from the files in which both releases
 entries are in `ClusterState.journal_dir`. Cordons are recorded on their Nodes; see `builtin_objects.cordons`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from kubeforge import errors
 from kubeforge.state import local as states
 
-RecordT = TypeVar("RecordT")
 ADOPTION, MIGRATION, ROTATION = "adoption", "migration", "rotation"
 REMOVAL, RESTORE, ROLLOUT, VOLUMES = "removal", "restore", "rollout", "volumes"
 MISSING_VOLUMES = "missing-volumes"
@@ -87,7 +83,7 @@ class _Migration(msgspec.Struct, frozen=True):
     step: str
 
 
-def read_record(path: Path, record_type: type[RecordT]) -> RecordT | None:
+def read_record[RecordT](path: Path, record_type: type[RecordT]) -> RecordT | None:
     """Return what a file of the shared state records, if it exists.
 
     Raises: errors.StateError if it is damaged.

@@ -5,8 +5,6 @@ Directories are 0700 and files 0600. Files are replaced atomically, so a killed 
 new. `lock` allows one run at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 The API servers enforce a copy of it; see `control_plane.api.node_credentials`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keeps the logs of earlier runs, which are often the only record of how a cluster got into its state."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A copy of the current key is encrypted with the passphrase and stored next to th
 outlive all machines and the state directory.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from control_plane.lib.volume_copies import keys

@@ -1,7 +1,5 @@
 """What `status` expects and advises while an adoption is open."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

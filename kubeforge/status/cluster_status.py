@@ -1,7 +1,5 @@
 """Collects the current state of machines, nodes, services and add-ons, for `status` and support bundles."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator
 from typing import Any

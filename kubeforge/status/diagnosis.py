@@ -1,7 +1,5 @@
 """Turns what `status` has collected into problems with their remedies, causes before symptoms. No I/O."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

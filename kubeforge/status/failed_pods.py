@@ -3,8 +3,6 @@
 Nothing deletes such pods until the cluster has 12,500 of them, and each one costs every controller memory.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

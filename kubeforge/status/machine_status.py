@@ -1,7 +1,5 @@
 """Reads a machine's services, release and certificate expiry dates."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator
 

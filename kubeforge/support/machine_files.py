@@ -3,8 +3,6 @@
 The files may have been edited by hand, so comments are dropped, and so is a file that cannot be parsed.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import tomllib
@@ -90,5 +88,5 @@ def _redact_file(path: str, content: str, value_filter: Filter) -> str:
             data = yaml_merges.safe_load(content)
         return yaml.safe_dump(value_filter.filter_data(data), sort_keys=False)
     # PyYAML raises all of these for a scalar that does not fit its tag.
-    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError):
+    except yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError:
         return "This file is left out, because it cannot be parsed.\n"

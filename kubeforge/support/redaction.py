@@ -4,8 +4,6 @@ Settings and configuration files show only what ``safe_values`` knows to be safe
 way, so this removes every value that was withheld elsewhere, and text that has the shape of a credential.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -4,8 +4,6 @@ A value is shown if its setting is listed here, or if its form cannot hold a cre
 or an IP address. A new setting is therefore withheld until somebody lists it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import typing

@@ -3,8 +3,6 @@
 An unavailable part of the cluster never raises an error, because that is when a bundle is needed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import platform
@@ -31,7 +29,7 @@ from kubeforge.state import local as states
 from kubeforge.state import run_logs
 from kubeforge.support import machine_files, redaction, safe_values
 
-File = tuple[str, str]
+type File = tuple[str, str]
 _API_SECONDS = 60.0
 _MAX_RUN_LOGS = 20
 _MAX_CONFIGURATION_CHARACTERS = 1 << 20

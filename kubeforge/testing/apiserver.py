@@ -1,7 +1,5 @@
 """Runs kube-apiserver for envtest, with the datastore that the etcd stand-in names."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 import urllib.error

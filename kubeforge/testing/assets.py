@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/controller-runtime/pkg/envtest (BinaryAssetsDirectory).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A small blocking JSON client for the fixtures."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from pathlib import Path
@@ -44,7 +42,7 @@ class Client:
         data = None if body is None else json.dumps(body).encode()
         try:
             response = self._send(method, path, data, headers)
-        except (http.client.HTTPException, ConnectionError):
+        except http.client.HTTPException, ConnectionError:
             # The server closed the idle connection.
             self.close()
             response = self._send(method, path, data, headers)

@@ -6,8 +6,6 @@ imports only the standard library, because suites start one for each test packag
 Source: sigs.k8s.io/controller-runtime/pkg/internal/testing/controlplane/etcd.go.
 """
 
-from __future__ import annotations
-
 import http.server
 import signal
 import sys

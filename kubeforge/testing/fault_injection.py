@@ -1,7 +1,5 @@
 """Injects faults into the requests of one test."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

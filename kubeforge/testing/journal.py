@@ -5,8 +5,6 @@ The writes and their responses come from the server's audit log, so a read-only 
 Source: k8s.io/apiserver/pkg/apis/audit/v1 (the form of events).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

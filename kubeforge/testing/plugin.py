@@ -1,7 +1,5 @@
 """The pytest fixtures. Every pytest run loads this module, so all other imports are lazy."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

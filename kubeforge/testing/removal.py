@@ -1,7 +1,5 @@
 """Deletes leftover test objects, including finalizers whose operator stopped with its test."""
 
-from __future__ import annotations
-
 import queue
 import re
 import threading
@@ -84,5 +82,5 @@ class Namespaces:
             except queue.Empty:
                 try:
                     remove(self._client, f"/api/v1/namespaces/{pending_names.pop()}")
-                except (ApiError, OSError):
+                except ApiError, OSError:
                     return  # the cluster has stopped, which the tests report

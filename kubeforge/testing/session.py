@@ -1,7 +1,5 @@
 """The state that one pytest worker's fixtures share: its identity, and test setup and teardown."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@ The first worker starts it, and stops it once no other uses it. A shared file lo
 they crash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -66,7 +64,7 @@ def _running_cluster(ready_file: Path) -> Cluster | None:
     try:
         cluster = msgspec.json.decode(ready_file.read_bytes(), type=Cluster)
         os.kill(cluster.pid, 0)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return cluster
 

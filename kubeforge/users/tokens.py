@@ -4,8 +4,6 @@ Upstream's API server does not know these tokens, so users can also get client c
 revoke those, and their records only show that they exist.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import secrets

@@ -1,7 +1,5 @@
 """Sends requests to volume-backup and volume-store over SSH. A reply describes only its own machine."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable
 

@@ -1,7 +1,5 @@
 """Takes, lists, chooses and deletes the copies of volumes."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable, Collection, Sequence
 
@@ -17,7 +15,7 @@ from kubeforge.state import encryption, journal, volume_keys
 from kubeforge.volumes import agents as agent_calls
 from kubeforge.volumes import deletion, listing
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _MACHINE_KEYS = "/etc/kubernetes/pki/volume-backup.keys"
 _WRITE_KEYS = f"set -e; umask 077; f={_MACHINE_KEYS}; cat >$f.new; sync $f.new; mv $f.new $f"
 _PARALLEL_NODES = 8

@@ -1,7 +1,5 @@
 """The requests that delete a moved volume's files, or a volume's copies, with the reason that allows it."""
 
-from __future__ import annotations
-
 from control_plane.lib.volume_copies import messages
 from kubeforge.volumes import agents as agent_calls
 

@@ -3,8 +3,6 @@
 A pod's replacement cannot start before its volume has switched, so the wait comes after that.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Collection, Iterator, Sequence
 

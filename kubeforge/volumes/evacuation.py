@@ -4,8 +4,6 @@ The files pass through the admin host, which can reach both machines whatever th
 doing. Nothing is deleted on the leaving machine, so an interrupted run can be repeated.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import datetime

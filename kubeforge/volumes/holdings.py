@@ -1,7 +1,5 @@
 """Asks the backup target for each volume's newest copy. A PV's annotation only says where to look first."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection, Iterable
 

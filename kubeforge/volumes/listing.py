@@ -1,7 +1,5 @@
 """Describes local volumes and their copies in the target, for `volumes list`, `status` and the dashboard."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection, Iterable, Iterator, Sequence
 

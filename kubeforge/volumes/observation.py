@@ -1,7 +1,5 @@
 """What the API and the nodes say about the volumes, before a move or a restore is decided."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 import msgspec

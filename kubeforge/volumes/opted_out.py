@@ -1,7 +1,5 @@
 """A move goes through the backup target, and must leave no copy there of a volume whose backups are off."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 

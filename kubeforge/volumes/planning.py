@@ -1,7 +1,5 @@
 """Decides where volumes go and which copies they get, and describes that before anything changes."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 

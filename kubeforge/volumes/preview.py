@@ -1,7 +1,5 @@
 """The part of `plan` that says how the volumes of leaving and lost nodes, and deleted ones, can be saved."""
 
-from __future__ import annotations
-
 import collections
 import datetime
 import shlex

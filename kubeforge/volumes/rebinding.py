@@ -4,8 +4,6 @@ A PersistentVolume's node affinity cannot be changed, so it is deleted and creat
 PVC is `Lost` in between, and the controller manager binds it again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Turns what the administrator has named into transfers, and finds the data that no volume uses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

@@ -3,14 +3,12 @@
 `transfer_record` describes the steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 
@@ -30,8 +28,7 @@ from kubeforge.workloads import recovery
 RESUME = transfer_record.RESUME
 _UNCHANGED = "no volume was changed; correct that, and run the command again"
 _UNMOUNT_SECONDS = 120.0
-_ResultT = TypeVar("_ResultT")
-_Mode = Literal["beside", "check", "replace"]
+type _Mode = Literal["beside", "check", "replace"]
 
 
 class Runner:
@@ -152,7 +149,7 @@ class Runner:
     def _write(self, record: Record | None) -> None:
         transfer_record.write(self._state, record)
 
-    def _call_api(self, work: Callable[[rest.Client], Awaitable[_ResultT]]) -> _ResultT:
+    def _call_api[ResultT](self, work: Callable[[rest.Client], Awaitable[ResultT]]) -> ResultT:
         return api_session.run(self._state, work, repeatable=True)
 
     def _with_current_pv(self, item: Item) -> Item:
@@ -320,7 +317,7 @@ class Runner:
                 request = messages.Activate(volume=item.volume, inode=item.inode, suffix=record.suffix)
                 try:
                     reply = self._agents.ask_node(target, request)
-                except (agent_calls.Unreachable, agent_calls.Failed):
+                except agent_calls.Unreachable, agent_calls.Failed:
                     # One broken connection is no reason to give the target up.
                     reply = self._agents.ask_node(target, request)
                 self._note_kept(target, reply.kept)

@@ -9,8 +9,6 @@ switching   The staged files become the volume, and the PersistentVolume is repl
 recovering  The volumes have switched, and the evicted pods' workloads are waited for.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path

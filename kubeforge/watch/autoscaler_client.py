@@ -3,8 +3,6 @@
 It is a subprocess because the admin package must not import the scheduler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import subprocess

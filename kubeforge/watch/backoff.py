@@ -1,7 +1,5 @@
 """Exponential backoff for failed actions, and suppression of repeated messages. No I/O."""
 
-from __future__ import annotations
-
 from control_plane.lib.backoff import exponential_delay
 
 INITIAL_DELAY, MAX_DELAY = 30.0, 1800.0

@@ -1,7 +1,5 @@
 """Decides which certificates `kubeforge watch` renews, and which CAs it warns about."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Pulls the git checkout that holds the inventory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path
@@ -26,7 +24,7 @@ def has_upstream(path: Path) -> bool:
             and _run_git(directory, "ls-files", "--error-unmatch", package_file).returncode != 0
             and _run_git(directory, "rev-parse", "--abbrev-ref", "@{upstream}").returncode == 0
         )
-    except (FileNotFoundError, subprocess.TimeoutExpired):
+    except FileNotFoundError, subprocess.TimeoutExpired:
         return False
 
 

@@ -1,7 +1,5 @@
 """Supplies the inventory to watch: pulls its git checkout, and keeps the last valid version."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Every action is an `up`, possibly after recording pool sizes or removing a faile
 between iterations, so administrators can work as usual.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import hashlib
@@ -37,7 +35,7 @@ from kubeforge.watch import (
 from kubeforge.watch.backoff import MessageDeduplicator, RetrySchedule
 from kubeforge.watch.inventory_source import PULL_SECONDS, InventorySource, local_files_fingerprint
 
-ContextFactory = Callable[
+type ContextFactory = Callable[
     [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]
 ]
 

@@ -1,7 +1,5 @@
 """Observes machines, nodes and drift for `kubeforge watch`."""
 
-from __future__ import annotations
-
 import datetime
 
 from control_plane.api import meta

@@ -1,7 +1,5 @@
 """Describes the pools to the autoscaler, and turns its decisions into pool sizes for `up`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping, Sequence
 
@@ -12,7 +10,7 @@ from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, local_pools, members, model, pool_sizes, reserved_memory
 from kubeforge.state import local as states
 
-Pool = cloud.NodePool | local_machines.LocalPool
+type Pool = cloud.NodePool | local_machines.LocalPool
 EVICTION_THRESHOLD_BYTES = 100 * 1024**2
 """Bytes that a kubelet keeps free."""
 _GUEST_MEMORY_FRACTION = 0.94

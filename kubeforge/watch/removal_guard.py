@@ -1,7 +1,5 @@
 """Refuses an inventory that would remove most of the cluster, because nobody confirms what `watch` does."""
 
-from __future__ import annotations
-
 from kubeforge.inventory import members, model, pool_sizes
 from kubeforge.membership import removal_plan
 from kubeforge.state import local as states

@@ -1,7 +1,5 @@
 """Decides which machines have failed, and whether it is safe to repair them. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

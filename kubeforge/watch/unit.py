@@ -1,7 +1,5 @@
 """Writes the systemd unit of `kubeforge watch`, with user input escaped."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The eviction loop and the prediction of effects both decide by these rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -12,7 +10,7 @@ import msgspec
 from control_plane.api import meta, resources, selectors, tolerations
 from control_plane.api.meta import Object
 
-Selector = Callable[[Object], bool]
+type Selector = Callable[[Object], bool]
 CONTROLLERS = {
     ("apps/v1", "Deployment"): resources.DEPLOYMENTS,
     ("apps/v1", "ReplicaSet"): resources.REPLICA_SETS,

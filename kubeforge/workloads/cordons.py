@@ -3,8 +3,6 @@
 The record is an annotation, which is written together with the cordon and is deleted with the Node.
 """
 
-from __future__ import annotations
-
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES

@@ -5,8 +5,6 @@ The pods go through the loop in `eviction`. DaemonSet pods and static pods are l
 Source: kubectl drain's rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from control_plane.api import errors as api_errors
@@ -19,7 +17,7 @@ from kubeforge.inventory import hybrid, members, model
 from kubeforge.state import local as states
 from kubeforge.workloads import controllers, cordons, eviction, observed_pods, recovery, stale_nodes
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = eviction.STALL_SECONDS
 """How long a drain may make no progress."""
 POLL = eviction.POLL

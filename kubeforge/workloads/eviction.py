@@ -5,8 +5,6 @@ ready pod at a time, never the last of several, and none that its controller wou
 recorded in the cluster before the eviction, so a later run also waits until the workload has recovered.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Callable, Collection, Sequence

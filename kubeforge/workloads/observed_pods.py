@@ -1,7 +1,5 @@
 """Reads the pods that the eviction loop decides about, with their controllers. It changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from control_plane.api import errors as api_errors

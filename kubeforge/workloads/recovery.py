@@ -1,7 +1,5 @@
 """Records which workloads have yet to recover from an eviction, and which a run has given up."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Callable, Collection, Iterable

@@ -4,8 +4,6 @@ The state records what is left to do. The built-in objects' stage does it before
 tokens, so a new machine of the same name cannot have started to use the old Node.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Finds the admission webhooks without which a write fails. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from control_plane.api import meta, selectors

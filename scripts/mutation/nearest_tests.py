@@ -4,8 +4,6 @@ A test file is near if it mirrors the mutated file, if it imports it through few
 component tests of its program. It moves up further if it shares rare words with the mutated lines.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

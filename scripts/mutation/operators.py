@@ -1,7 +1,5 @@
 """Lists the one-line bugs that can be planted in a file. Comments and documentation are never changed."""
 
-from __future__ import annotations
-
 import ast
 import itertools
 import re
@@ -57,7 +55,7 @@ def parses(path: str, source: bytes) -> bool:
             for token in yaml.scan(source):
                 if isinstance(token, yaml.ScalarToken):
                     jinja2.Environment().parse(token.value)
-    except (SyntaxError, jinja2.TemplateSyntaxError, yaml.YAMLError):
+    except SyntaxError, jinja2.TemplateSyntaxError, yaml.YAMLError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """Decides which files are product source, and draws a uniform sample of their mutants."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -4,8 +4,6 @@ Each file is collected only when its turn comes, so a failure in the first one c
 are appended to a file as they happen, so that the test that crashed or hung the process is known too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

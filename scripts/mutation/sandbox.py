@@ -1,7 +1,5 @@
 """Runs tests on a copy of the checkout, where a mutant can change nothing that lasts."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,14 +1,12 @@
 """Decides whether the tests catch a mutant. A failure counts only if the mutant is its cause."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from scripts.mutation.operators import Mutant
 from scripts.mutation.sandbox import TEST_SECONDS, Run
 
-RunTests = Callable[[Mutant | None, Sequence[str], float, Sequence[str]], Run]
+type RunTests = Callable[[Mutant | None, Sequence[str], float, Sequence[str]], Run]
 
 
 @dataclass

@@ -1,7 +1,5 @@
 """HTTP clients that record each request and each watch in the history. They never retry a request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -16,7 +14,7 @@ import httpx
 
 from tests.chaos.history import Event, History, Operation, Outcome, Stream
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 #: Like client-go, the clients notice a connection whose peer has disappeared.
 _KEEPALIVE = [
@@ -77,7 +75,7 @@ class Server:
                 _METHODS[verb], path, json=body, headers=headers, timeout=timeout
             )
             operation.outcome = outcome_for_status(response.status_code)
-        except (httpx.ConnectError, httpx.ConnectTimeout):
+        except httpx.ConnectError, httpx.ConnectTimeout:
             operation.outcome = "rejected"
         except _CONNECTION_ERRORS:
             operation.outcome = "unknown"

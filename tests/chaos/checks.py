@@ -1,7 +1,5 @@
 """The invariants of a chaos run. Each check takes a history and yields its violations."""
 
-from __future__ import annotations
-
 import bisect
 import collections
 import itertools

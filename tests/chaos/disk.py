@@ -1,7 +1,5 @@
 """A small file system in an image file, which can stall and fill up while this computer's disk does not."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,13 +1,11 @@
 """Everything that a chaos run records. Times are seconds on this computer's clock."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec
 
 #: ``rejected`` certainly had no effect. ``unknown`` may have had one, or may still have one later.
-Outcome = Literal["ok", "conflict", "not-found", "rejected", "unknown"]
+type Outcome = Literal["ok", "conflict", "not-found", "rejected", "unknown"]
 
 
 class Operation(msgspec.Struct, kw_only=True):

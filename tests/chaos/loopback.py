@@ -4,8 +4,6 @@ Each of the three "machines" has an etcd member and an API server with two worke
 manager and a scheduler. ``PARITY_CHECKOUT`` selects another commit for these components.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

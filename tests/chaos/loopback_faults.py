@@ -1,7 +1,5 @@
 """The faults of the loopback cluster, injected with its proxies and with signals."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

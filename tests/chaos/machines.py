@@ -3,8 +3,6 @@
 Firewall rules and traffic shaping are applied in a machine's own network namespace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

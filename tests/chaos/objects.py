@@ -1,7 +1,5 @@
 """The objects that the workload writes, and the summaries of them that the checks read."""
 
-from __future__ import annotations
-
 from tests.chaos.api import Object
 from tests.e2e.cluster import container, workload
 

@@ -5,8 +5,6 @@ process that does nothing else: if Raft's messages had to wait for the test's cl
 would never have a leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -7,8 +7,6 @@
 | ``CHAOS_FAULTS`` | the faults by name, separated by spaces |
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

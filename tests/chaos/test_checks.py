@@ -1,7 +1,5 @@
 """Each check accepts a correct history and rejects a broken one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ Most clients send competing requests to all API servers at once, because that is
 message can break an invariant.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

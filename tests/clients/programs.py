@@ -1,7 +1,5 @@
 """Builds each client's program in ``.cache/clients``, and returns the command that runs a check."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -12,8 +12,6 @@ Each directory has a program that takes a check and a name, and finds the cluste
 | ``port-forward`` | prints the page ``/page`` from the pod's port 8080 |
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

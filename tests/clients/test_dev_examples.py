@@ -1,7 +1,5 @@
 """The tests in ``examples/dev-tests`` pass, and leave no cluster behind."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Finds a cluster's leftover cloud resources by querying the cloud, not our own state."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

@@ -9,8 +9,6 @@ It costs money while it runs. The state stays in `.cache/test-cloud/<cloud>`, so
 can be taken down: `kubeforge down -i .cache/test-cloud/<cloud>/cluster.yml`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import urllib.request

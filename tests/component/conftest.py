@@ -4,8 +4,6 @@
 which may kill them. ``pki``: the certificates.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 Import what is needed into a conftest. Loaded by path, since conftest files cannot be imported by name.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 Needs root. ``Namespaces.close`` removes everything that was created.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import secrets
@@ -12,9 +10,6 @@ import socket
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _CLONE_NEWNET = 0x40000000
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -39,7 +34,7 @@ class Namespace:
     def exec(self, *command: str, stdin: str = "") -> str:
         return run("ip", "netns", "exec", self.name, *command, stdin=stdin)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Runs a function in a thread in this namespace and returns its result. Its sockets stay there."""
         results: list[T] = []
         errors: list[BaseException] = []

@@ -3,8 +3,6 @@
 Source: linux/netfilter/nf_tables.h, and the message that nft 1.1.3 sends for a set of IPv4 addresses.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 

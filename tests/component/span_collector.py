@@ -1,7 +1,5 @@
 """A trace collector. Tests that use it are skipped if OpenTelemetry is not installed."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from concurrent import futures

@@ -1,7 +1,5 @@
 """Benchmarks at their smallest scale. No figure is compared with a limit."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import subprocess

@@ -1,7 +1,5 @@
 """`--validate-only` finds errors that would stop a service from starting, while an instance runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A Kubernetes API client for tests: paths, JSON, one persistent connection and watches."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client
@@ -17,7 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import yaml
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 _PATCHES = {
     "json": "application/json-patch+json",
@@ -129,7 +127,7 @@ class Api:
                 self._connection.request(method, url, body=data, headers=all_headers)
                 response = self._connection.getresponse()
                 return Response(response.status, response.headers, response.read())
-            except (http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+            except http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError, ssl.SSLEOFError:
                 self.close()
                 # A kept connection may have been closed meanwhile; a fresh one that fails is an answer.
                 if is_new or attempt == 2:

@@ -5,8 +5,6 @@ starts a small one. The marker ``conformance`` gives a test upstream's name. Tes
 marked ``serial`` and run alone. Source: k8s.io/kubernetes/test/conformance/testdata/conformance.yaml.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -4,8 +4,6 @@
 may follow `` # ``. Source: k8s.io/kubernetes/test/conformance/testdata/conformance.yaml of 1.37.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter

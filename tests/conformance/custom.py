@@ -1,7 +1,5 @@
 """Per-test CustomResourceDefinitions. Each test has an API group, which is deleted afterwards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.conformance.api import Api, Object

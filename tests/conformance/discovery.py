@@ -1,7 +1,5 @@
 """Reads aggregated discovery."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -3,8 +3,6 @@
 Upstream runs its webhooks in pods. These need no image, but the cluster must be able to reach this computer.
 """
 
-from __future__ import annotations
-
 import base64
 import http.server
 import json
@@ -23,7 +21,7 @@ from tests.e2e.cluster import eventually
 from tests.support import certs
 
 #: From a review's ``request`` to its ``response``, without the uid.
-Answer = Callable[[Object], Object]
+type Answer = Callable[[Object], Object]
 
 
 def deny(message: str) -> Answer:

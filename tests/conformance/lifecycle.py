@@ -2,8 +2,6 @@
 update, delete and deletecollection.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

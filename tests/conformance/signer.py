@@ -3,8 +3,6 @@
 Source: test/utils/hermeticpodcertificatesigner.
 """
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 

@@ -3,8 +3,6 @@
 Source: the tests "should support … API operations" and "CRUD Tests" in test/e2e.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

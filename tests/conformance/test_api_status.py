@@ -3,8 +3,6 @@
 Source: test/e2e/apps/{deployment,replica_set,statefulset,daemon_set,job,rc}.go and others, which repeat them.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -4,8 +4,6 @@ No test waits for the clock: a CronJob that last ran before its scheduled minute
 at once.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

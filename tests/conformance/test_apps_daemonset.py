@@ -3,8 +3,6 @@
 Nodes only get labels that are unique to a test, so other tests are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

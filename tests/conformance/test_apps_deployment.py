@@ -1,7 +1,5 @@
 """Upstream's conformance tests for Deployments. Source: test/e2e/apps/deployment.go."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

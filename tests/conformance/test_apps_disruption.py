@@ -1,7 +1,5 @@
 """PodDisruptionBudgets. Source: test/e2e/apps/disruption.go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Jobs. Source: test/e2e/apps/job.go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

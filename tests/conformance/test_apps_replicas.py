@@ -1,7 +1,5 @@
 """ReplicaSets and ReplicationControllers. Source: test/e2e/apps/{replica_set,rc}.go."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.api import Object

@@ -1,7 +1,5 @@
 """StatefulSets. Source: test/e2e/apps/statefulset.go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

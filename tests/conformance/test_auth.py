@@ -1,7 +1,5 @@
 """Identities, tokens and certificates. Source: test/e2e/auth."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -3,8 +3,6 @@
 Source: test/e2e/auth/{projected_clustertrustbundle,projected_podcertificate}.go.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import tempfile
@@ -29,7 +27,7 @@ _MULTIPLE = "[sig-auth] should be capable to mount multiple trust bundles by sig
 _PREVENT = "[sig-auth] should prevent a pod from starting if:"
 _CERTIFICATE = "[sig-auth] Projected PodCertificate"
 
-Publish = Callable[..., Object]
+type Publish = Callable[..., Object]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """kubectl against this API server. Source: test/e2e/kubectl/{kubectl,logs}.go."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Events in both API groups. Source: test/e2e/instrumentation/{events,core_events}.go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 Source: test/e2e/apimachinery/{custom_resource_definition,crd_watch,field_validation,aggregated_discovery}.go.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

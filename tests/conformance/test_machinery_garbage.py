@@ -3,8 +3,6 @@
 Source: test/e2e/apimachinery/{garbage_collector,namespace}.go.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 Source: test/e2e/apimachinery/{crd_publish_openapi,crd_conversion_webhook,crd_selectable_fields}.go.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Admission policies at work. Source: test/e2e/apimachinery/{validating,mutating}admissionpolicy.go."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -13,7 +11,7 @@ from tests.conformance.workloads import IDLE
 from tests.e2e.cluster import eventually, workload
 
 GROUP = "admissionregistration.k8s.io/v1"
-BindPolicy = Callable[..., None]
+type BindPolicy = Callable[..., None]
 
 
 @pytest.fixture

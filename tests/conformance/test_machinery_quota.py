@@ -1,7 +1,5 @@
 """ResourceQuotas. Source: test/e2e/apimachinery/resource_quota.go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 Source: test/e2e/apimachinery/{watch,chunking,table_conversion,*discovery,server_version}.go.
 """
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Admission webhooks. Source: test/e2e/apimachinery/webhook.go."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 Source: test/e2e/network/{ingress,ingressclass,endpointslice,endpoints,service_cidrs,service,apiserver}.go.
 """
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import pytest

@@ -1,7 +1,5 @@
 """DNS names of the cluster, Services and pods. Source: test/e2e/network/dns.go."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.conftest import Namespace, shell, unique_name

@@ -3,8 +3,6 @@
 Source: test/e2e/network/{service,endpointslice,endpointslicemirroring,endpoints}.go.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.conftest import Namespace, unique_name
@@ -12,7 +10,7 @@ from tests.e2e.cluster import Object, container, eventually, pod, service
 
 conformance = pytest.mark.conformance
 _SLICES = "discovery.k8s.io/v1"
-Found = set[tuple[str, int]]
+type Found = set[tuple[str, int]]
 
 
 def _server_pod(name: str, *ports: int, **labels: str) -> Object:

@@ -1,7 +1,5 @@
 """Source: test/e2e/network/endpointslicemirroring.go, test/e2e/architecture/conformance.go."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.api import Object

@@ -3,8 +3,6 @@
 Source: test/e2e/common/network/networking.go, test/e2e/network/{service,hostport,proxy}.go.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.conftest import Cluster, Namespace, shell, unique_name

@@ -4,8 +4,6 @@ Source: test/e2e/common/node/{lease,podtemplates,runtimeclass,configmap,secrets}
 test/e2e/node/node_lifecycle.go.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@ Source: test/e2e/common/node/{containers,runtime,kubelet,init_container,lifecycl
 test/e2e/node/pre_stop.go.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.software.bundle.images import PAUSE

@@ -3,8 +3,6 @@
 Source: test/e2e/common/node/{downwardapi,configmap,secrets,expansion,pods}.go.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.conftest import Namespace, shell, unique_name

@@ -3,8 +3,6 @@
 Source: test/e2e/common/node/pods.go, test/e2e/node/pods.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 

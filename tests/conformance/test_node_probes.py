@@ -1,7 +1,5 @@
 """Probes and the restarts they cause. Source: test/e2e/common/node/container_probe.go."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

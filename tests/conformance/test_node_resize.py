@@ -1,7 +1,5 @@
 """In-place resize of running containers. Source: test/e2e/common/node/pod_resize.go."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.api import ApiError
@@ -11,7 +9,7 @@ from tests.e2e.cluster import Object, eventually, pod
 conformance = pytest.mark.conformance
 _RESIZE = "[sig-node] Pod InPlace Resize Container"
 _CGROUP = "cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/memory.max 2>/dev/null || cat /sys/fs/cgroup/cpu/cpu.cfs_quota_us /sys/fs/cgroup/memory/memory.limit_in_bytes"
-Sizes = dict[str, Object]
+type Sizes = dict[str, Object]
 
 
 def _resource_requirements(

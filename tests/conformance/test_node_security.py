@@ -3,8 +3,6 @@
 Source: test/e2e/common/node/{security_context,sysctl,runtimeclass}.go, test/e2e/node/security_context.go.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.api import ApiError

@@ -1,7 +1,5 @@
 """Pods are evicted from nodes that get a NoExecute taint. Source: test/e2e/node/taints.go."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Pod placement, LimitRanges and priorities. Source: test/e2e/scheduling."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from typing import Any

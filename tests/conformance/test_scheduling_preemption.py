@@ -4,8 +4,6 @@ The slots are an extended resource that each test adds to that node's capacity, 
 Source: test/e2e/scheduling/{preemption,predicates}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ Source: test/e2e/storage/{csi_inline,csi_node,csistoragecapacity,persistent_volu
 test/e2e/storage/{volume_attachment,volumeattributesclass}.go.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """emptyDir in all its modes. Source: test/e2e/common/storage/empty_dir.go."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -4,8 +4,6 @@ One pod covers what upstream tests with separate pods: each container mounts a d
 test/e2e/common/storage/{configmap_volume,secrets_volume,downwardapi_volume,projected_*}.go.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

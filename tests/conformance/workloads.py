@@ -1,7 +1,5 @@
 """Idle workloads that several conformance tests create."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.conformance.api import Object

@@ -4,8 +4,6 @@ A new setting needs an example here, or an entry in `EXEMPT` that says why it ca
 settings are in `cloud/examples.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Generates the sequences of inventories from the examples and a seed. CONVERGENCE_SEED chooses others."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Collection, Mapping
@@ -12,7 +10,7 @@ from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK
 
 SEED = int(os.environ.get("CONVERGENCE_SEED", "1"))
 ADDRESSES = {"cp1": examples.CONTROL_PLANE, "w1": examples.WORKER}
-Row = frozenset[str]
+type Row = frozenset[str]
 """The features that are on."""
 FIXED = frozenset(name for name, feature in examples.FEATURES.items() if feature.fixed)
 

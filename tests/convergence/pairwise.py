@@ -1,13 +1,11 @@
 """Chooses a few combinations of values in which every two values of different factors meet."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 #: Two factors, each with one of its levels.
-Pair = frozenset[tuple[str, str]]
+type Pair = frozenset[tuple[str, str]]
 #: How many rows are built for each one that is kept. More candidates give fewer rows.
 _CANDIDATES = 30
 

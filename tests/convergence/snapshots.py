@@ -1,7 +1,5 @@
 """The normalized state of machines and API, and the differences between two such states."""
 
-from __future__ import annotations
-
 import base64
 import difflib
 import fnmatch
@@ -18,7 +16,7 @@ from kubeforge.providers.local import podman_containers
 from tests.e2e.cluster import Cluster, run
 from tests.e2e.machines import Servers
 
-Snapshot = dict[str, str]
+type Snapshot = dict[str, str]
 #: What may stay when a feature is removed. docs/operate.md gives the reasons.
 KEPT_BY_UP = (
     *(

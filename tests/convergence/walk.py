@@ -1,7 +1,5 @@
 """Takes one cluster through a sequence of inventories, and notes every violated property."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The workload that keeps running through a walk: non-root, with a PVC, Services, a webhook and a policy."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import json

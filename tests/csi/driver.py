@@ -3,8 +3,6 @@
 It runs locally and works in a machine's mount namespace: its own, or a container's given by ``pid``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from concurrent import futures

@@ -3,8 +3,6 @@
 It uses csi-snapshotter's annotations, finalizers and statuses, and the class's Secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

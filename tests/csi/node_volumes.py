@@ -1,7 +1,5 @@
 """The kubelet's volume code on its own: one PVC, its driver, and pods with SELinux labels."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast

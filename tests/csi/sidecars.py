@@ -4,8 +4,6 @@ They use the same annotations, finalizers and objects as external-provisioner, e
 external-resizer, with the disks in ``storage`` instead of a cloud.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Simulated cloud disks: files that become block devices when they are attached."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The cloud controller manager runs with the installer's configuration, so it gets
 service and calls management.azure.com. The machines resolve that name to the simulation.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

@@ -6,8 +6,6 @@ for reasons that docs/hardening.md gives.
 Source: CIS Kubernetes Benchmark 1.12; kube-bench's cfg/cis-1.12 for where each check looks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -16,7 +14,7 @@ import yaml
 
 from control_plane.component_base.ciphers import GCM_SUITES
 
-Accept = Callable[[str | None], bool]
+type Accept = Callable[[str | None], bool]
 PROCESSES = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd", "kubelet")
 CONFIGURATIONS = {"kubelet": "/var/lib/kubelet/config.yaml", "kube-proxy": "/etc/kubernetes/kube-proxy.yaml"}
 SCRIPT = f"""

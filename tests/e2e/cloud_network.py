@@ -6,8 +6,6 @@ refused. Nothing that a machine sends is forwarded out of the bridge, and the me
 only for packets from that bridge, so neither a real cloud nor a real metadata service is reached.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import json
@@ -35,7 +33,7 @@ API, SERVICE = str(OUTSIDE[250]), str(OUTSIDE[251])
 #: What the machines resolve the name of the cloud's API to.
 CLOUD_API = str(OUTSIDE[252])
 METADATA = "169.254.169.254"
-Files = dict[str, tuple[int, bytes]]
+type Files = dict[str, tuple[int, bytes]]
 _TABLE = "kubeforge_cloudy"
 _RULES = f"""\
 table ip {_TABLE} {{

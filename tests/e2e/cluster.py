@@ -3,8 +3,6 @@
 Source: the user's guide in docs/operate.md; `kubeforge.providers.interface` for the switches.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import ipaddress
@@ -18,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -35,7 +33,7 @@ POLL = 0.2
 ROLLOUT_SECONDS = 1800
 """The deadline of a command that may build a machine image, or roll a change out to every machine."""
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 
 class CommandFailed(AssertionError):
@@ -49,10 +47,7 @@ class CommandFailed(AssertionError):
         self.done = result
 
 
-Answer = TypeVar("Answer")
-
-
-def eventually(
+def eventually[Answer](
     poll: Callable[[], Answer], accept: Callable[[Answer], bool] = bool, *, seconds: float = 60, what: str
 ) -> Answer:
     """Retries until the deadline, and returns the first acceptable result."""

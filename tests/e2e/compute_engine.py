@@ -4,8 +4,6 @@ The cloud controller manager runs with the installer's configuration, so it gets
 server and calls compute.googleapis.com. The machines resolve both names to the simulation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

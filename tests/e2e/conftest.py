@@ -4,8 +4,6 @@ Its tests come first, and those that break machines come last among them. Module
 for themselves follow, one at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Generator, Iterator
@@ -66,7 +64,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
     """Removes the shared cluster after its last test, because leaving it idle would slow the others."""
     try:
         yield

@@ -1,7 +1,5 @@
 """A simulated EC2 whose instances are real local machines, at the addresses that it assigns."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

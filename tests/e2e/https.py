@@ -1,7 +1,5 @@
 """A certificate for an Ingress, and requests that verify it."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """Kills a command at a step that a seed chooses. E2E_SEED chooses other steps."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

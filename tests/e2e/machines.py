@@ -1,7 +1,5 @@
 """Local machines that stand in for a user's own servers: they exist before `up` and outlive `down`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Mapping

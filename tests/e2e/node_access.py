@@ -1,7 +1,5 @@
 """Checks of what a node's credentials can do, for tests that have a cluster with several nodes."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

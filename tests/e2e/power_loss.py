@@ -1,7 +1,5 @@
 """The check that a control plane machine can lose power, for new and upgraded clusters."""
 
-from __future__ import annotations
-
 import base64
 import concurrent.futures
 import http.client
@@ -59,7 +57,7 @@ class Writers:
                 response.read()
                 if response.status == 201:
                     self.acknowledged.append((time.monotonic(), name))
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 if connection is not None:
                     connection.close()
                 connection = None

@@ -1,7 +1,5 @@
 """Installs earlier releases from this repository's own history."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.e2e.cluster import REPOSITORY, run

@@ -1,7 +1,5 @@
 """Builds the images of test_runtimes.py."""
 
-from __future__ import annotations
-
 import platform
 import re
 import struct

@@ -1,7 +1,5 @@
 """Checks of the CPython that `up` brings, for a new cluster and for an upgraded one."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """A host that two namespaces serve, for the test of upgrades."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 
@@ -29,7 +27,7 @@ def expect_both_namespaces(cluster: Cluster) -> None:
             try:
                 connection.request("GET", path, headers={"Host": HOST})
                 return connection.getresponse().status
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return 0
 
     eventually(

@@ -1,7 +1,5 @@
 """Installed nodes are as popular add-ons expect them. See docs/addon-requirements.md."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The admin host is a network namespace whose only route leads to the machines. It
 and the distribution's Python. The machines have no Python, and reach neither a mirror nor anything else.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A running cluster is backed up, and restored after data loss."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """No command harms a workload whose clients keep asking, and a change that fails its checks is reverted."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

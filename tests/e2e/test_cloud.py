@@ -1,8 +1,6 @@
 """A hybrid cluster in a simulated AWS through changes of its settings. test_cloud_scenario.py has what all
 clouds share."""
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

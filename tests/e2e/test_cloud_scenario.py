@@ -3,8 +3,6 @@
 The tests of a cloud share its cluster and run in order.
 """
 
-from __future__ import annotations
-
 import http.client
 import importlib
 import re

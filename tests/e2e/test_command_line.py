@@ -1,7 +1,5 @@
 """What the command line does without a cluster."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The driver runs on this computer and works inside the machines. Everything else is part of the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

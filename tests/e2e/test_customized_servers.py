@@ -1,8 +1,6 @@
 """A server as administrators really set one up: a sudo user, a greeting, a strict umask, stale package lists
 and /var/lib/kubelet on another disk. The cluster works there, and `down` leaves the machine as it was."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`kubeforge dashboard` on a running cluster: its data from the API, scheduler and machines."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import urllib.request

@@ -1,7 +1,5 @@
 """Operating a running cluster: no-op runs, drift and the inspection commands."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

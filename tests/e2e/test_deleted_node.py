@@ -1,7 +1,5 @@
 """`kubectl delete node`: the Node stays deleted, `status` says so, and `up` brings it back."""
 
-from __future__ import annotations
-
 import ipaddress
 import shlex
 

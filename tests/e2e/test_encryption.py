@@ -4,8 +4,6 @@ Local machines share this computer's kernel. If it lacks WireGuard or IPsec, wir
 kernel-libipsec plugin stand in, and the modules appear loaded to the machines.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

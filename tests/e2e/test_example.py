@@ -1,7 +1,5 @@
 """The application in `examples/` runs on the cluster from `make up` with no step besides apply."""
 
-from __future__ import annotations
-
 import http.client
 import ssl
 import threading

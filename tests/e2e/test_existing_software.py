@@ -1,7 +1,5 @@
 """On machines with existing software, Docker, its containerd, ufw and firewalld stay as they were."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

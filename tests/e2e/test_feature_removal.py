@@ -1,7 +1,5 @@
 """Turning a feature off waits for its replacement, can be reverted, and leaves other software alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

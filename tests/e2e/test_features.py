@@ -3,8 +3,6 @@
 E2E_RELEASE selects the release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

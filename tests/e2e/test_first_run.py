@@ -4,8 +4,6 @@ The machines have empty caches, and reach only the package mirror, conda-forge a
 sets `software` in each inventory: containerd comes from the distribution, and the tools from a directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

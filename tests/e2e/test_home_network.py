@@ -3,8 +3,6 @@
 The tests run in order on one cluster. Its name servers are the tests' own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Images are loaded onto machines without a registry, and exported as an archive for another site."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

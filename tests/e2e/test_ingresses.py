@@ -1,7 +1,5 @@
 """An Ingress from outside the cluster: a load balancer address, TLS, and pod replacement meanwhile."""
 
-from __future__ import annotations
-
 import http.client
 import ssl
 import threading

@@ -4,8 +4,6 @@ The other end-to-end tests run it from the source tree, where a file that the wh
 The git URL installs the last commit, so it does not include uncommitted changes.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

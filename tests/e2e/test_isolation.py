@@ -1,7 +1,5 @@
 """The permissions of ServiceAccounts, kubelets and unknown clients."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json
@@ -127,7 +125,7 @@ def test_unauthenticated_clients_reach_only_health_and_version(
     verified_context.load_cert_chain(forged)
     try:
         status, _ = request(verified_context, "/api/v1/secrets")
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         status = 401
     assert status == 401
     for path in ("/healthz", "/livez", "/readyz", "/version"):

@@ -1,7 +1,5 @@
 """Keys and certificates are rotated while the cluster keeps working."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 import time

@@ -1,7 +1,5 @@
 """kubectl commands, as users type them."""
 
-from __future__ import annotations
-
 import base64
 import subprocess
 import urllib.request

@@ -1,7 +1,5 @@
 """Every layout of the manual goes through up, up again, plan, status, backup, restore, down."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

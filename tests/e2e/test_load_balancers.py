@@ -1,7 +1,5 @@
 """LoadBalancer Services on bare metal: an address responds, fails over and is released."""
 
-from __future__ import annotations
-
 import time
 import urllib.request
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Container logs and unit journals reach a central log backend that was unavailable during `up`."""
 
-from __future__ import annotations
-
 from tests.e2e.cluster import IMAGE, Cluster, eventually
 from tests.support import log_stores
 

@@ -1,7 +1,5 @@
 """Adding and removing machines and administrators in one small cluster on existing machines."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What a migrated cluster relies on: DNS settings, CoreDNS, a proxy, the class `nginx` and Prometheus."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

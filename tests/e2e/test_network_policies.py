@@ -1,7 +1,5 @@
 """NetworkPolicies are enforced within and between nodes, from the moment that a pod starts."""
 
-from __future__ import annotations
-
 from tests.e2e.cluster import Cluster, Object, container, eventually, idle_pod, pod, service, web_server
 
 ASK = "httpget -T 1 -q -O - http://{}/"

@@ -1,7 +1,5 @@
 """PVCs without a class are bound on the disk of their pod's node, and survive its disruptions."""
 
-from __future__ import annotations
-
 import json
 
 from tests.e2e.cluster import Cluster, Object, container, eventually, pod, workload

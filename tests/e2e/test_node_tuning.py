@@ -3,8 +3,6 @@
 The device plugin, the DRA driver, the scheduler extender and the router run on this computer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

@@ -1,7 +1,5 @@
 """What users bring along: MetalLB's annotations, shared addresses, and proxies in front of the gateway."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A partitioned control plane machine keeps running, but must neither lead nor serve stale data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Power loss: acknowledged writes persist, the API stays up, pods move and everything recovers."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """The official Python client: create, watch, exec, log, patch, delete."""
 
-from __future__ import annotations
-
 import gc
 import time
 import warnings

@@ -3,8 +3,6 @@
 The tests build on each other, in this order.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

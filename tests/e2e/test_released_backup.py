@@ -1,7 +1,5 @@
 """An earlier release's copy of the state, its backup of etcd and its killed rotation, on a real cluster."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

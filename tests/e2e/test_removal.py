@@ -1,7 +1,5 @@
 """The removal of features on one bare machine with real systemd and apt, but without a cluster."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`up` replaces a control plane machine that was lost together with its disk."""
 
-from __future__ import annotations
-
 from tests.e2e.cluster import Cluster, eventually
 
 

@@ -1,7 +1,5 @@
 """A restore keeps workloads serving, and what has to stop gets its grace period. The tests run in order."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import ssl

@@ -1,7 +1,5 @@
 """Mistakes in the inventory stop at the first machine, and lost etcd quorum is recovered by one command."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

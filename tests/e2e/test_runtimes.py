@@ -3,8 +3,6 @@
 The tests build on each other. `watch` replaces the worker near the end, and the last one turns all off.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

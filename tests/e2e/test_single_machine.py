@@ -1,7 +1,5 @@
 """A single-node cluster with the embedded datastore, installed in two attempts."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The main job, as `make test` runs it: a real single-node cluster comes up, serves a pod, and goes away."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

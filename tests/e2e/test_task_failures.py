@@ -1,7 +1,5 @@
 """In every installed service, each kind of long-lived task fails once, and none stays dead."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The settings that keep tenants apart can be turned on in a running cluster, and off again."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

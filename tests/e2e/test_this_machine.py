@@ -3,8 +3,6 @@
 KubeForge itself runs inside a local machine. This computer only installs it there.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The commands of docs/tutorial.md work as they are printed. test_first_run.py adds the installation."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

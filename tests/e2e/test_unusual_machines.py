@@ -1,7 +1,5 @@
 """Machines with a second network and default route, NetworkManager, firewalld and strict sudo settings."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ From the newest release this is also CI's highly available cluster: between the 
 runs workloads and loses a control-plane machine. Further changes follow the upgrade from the release before.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """A setting that breaks what users need stops at the first machine, and deliberate changes roll out."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -2,8 +2,6 @@
 lost worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

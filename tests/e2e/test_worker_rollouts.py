@@ -1,7 +1,5 @@
 """Workers get a changed setting from one run of Ansible, several at a time."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`plan` shows what a change does to workloads, and `up` and `remove` stop before they harm one."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Typical workloads: Services from everywhere, StatefulSets, CronJobs, Jobs, volumes, policies."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 

@@ -4,8 +4,6 @@ It runs in a separate thread while a test changes the cluster, and then reports 
 is reloaded when it changes, as it would be for kubectl users.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

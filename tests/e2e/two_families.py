@@ -3,8 +3,6 @@
 Source: test/e2e/network/dual_stack.go of Kubernetes 1.37.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from kubeforge.config import families
@@ -31,7 +29,7 @@ PORTS = [
 ]
 LARGE = {"http": "42" * 1000, "udp": f"n{'o' * 1999}"}
 
-Place = tuple[str, str, int]
+type Place = tuple[str, str, int]
 """`http` or `udp`, address, port."""
 
 

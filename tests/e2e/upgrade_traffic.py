@@ -1,7 +1,5 @@
 """A database and traffic that run while a command changes the cluster."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -4,8 +4,6 @@ admin host --- hub ---+--- router (NAT) --- server
                       +--- router (NAT) --- server
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import subprocess

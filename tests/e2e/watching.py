@@ -1,7 +1,5 @@
 """Runs `kubeforge watch` during a test and captures its output."""
 
-from __future__ import annotations
-
 import functools
 import signal
 import subprocess

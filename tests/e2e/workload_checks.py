@@ -1,7 +1,5 @@
 """Checks of typical workloads, for new and upgraded clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

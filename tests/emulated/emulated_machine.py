@@ -4,8 +4,6 @@ It boots a locally installed kernel with this computer's file system, read-only 
 runs one command as root and exits. Its only network is what the command creates.
 """
 
-from __future__ import annotations
-
 import lzma
 import os
 import shutil

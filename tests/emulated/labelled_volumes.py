@@ -1,7 +1,5 @@
 """How an SELinux kernel applies the mount options that a CSI driver gets. Run as root in the VM."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

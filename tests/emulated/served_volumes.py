@@ -1,7 +1,5 @@
 """How the kubelet handles NFS and iSCSI volumes. Run as root on the machine that serves them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -4,8 +4,6 @@ It runs in new mount, network and PID namespaces, with an API server, a controll
 The test acts as the scheduler and as the workload's controller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

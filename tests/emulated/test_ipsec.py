@@ -4,8 +4,6 @@ Two machines with one pod each are namespaces in it, with the files that kube-ne
 ``tests/component/network/test_network_ipsec.py`` tests its other uses of strongSwan on any kernel.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs the IPVS mode tests in an emulated machine, for computers whose kernel lacks IPVS."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """NFS and iSCSI volumes against real servers, in an emulated machine whose kernel has both."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Preflight and volume labels, in an emulated machine whose kernel has SELinux and a small policy."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """One real iSCSI disk and two emulated nodes: a rolling update, and a node that is cut off. Needs root."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -4,8 +4,6 @@ A container first checks every block that earlier ones have written, and then ad
 ``verified POD COUNT``, and ``wrote POD COUNT`` once a block is on the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """flannel, a third-party network plugin, installed by its manifest instead of our pod network."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

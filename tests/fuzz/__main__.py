@@ -4,8 +4,6 @@ Each target runs in a separate process, one after the other. Its corpus, log and
 ``.cache/fuzz/TARGET``. A run continues after a finding and saves the shortest input for each cause.
 """
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import gc

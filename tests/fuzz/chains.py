@@ -1,7 +1,5 @@
 """The fuzz target for client certificate chains. Keys and signatures are the same in every run."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import tempfile
@@ -58,7 +56,7 @@ def _resign_certificate(der: bytes) -> bytes:
     """Gives a mutated certificate a valid signature, so that it reaches the checks behind that one."""
     try:
         signed = x509.load_der_x509_certificate(der).tbs_certificate_bytes
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return der
     issuer = _ROOT if b"root" in signed else _INTERMEDIATE
     return der[:-_SIGNATURE_BYTES] + _key(issuer).sign(signed)

@@ -1,7 +1,5 @@
 """Fuzz targets for request bodies and for the small languages in them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

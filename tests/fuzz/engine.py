@@ -4,8 +4,6 @@ An input joins the corpus if it takes a branch that none took before. Each branc
 code that has been covered runs at full speed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

@@ -7,8 +7,6 @@ size, and some output buffers are too small. Whatever the encoder accepts must a
 result, if it is JSON as the API server writes it. The same arguments give the same inputs. It needs gcc.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes
@@ -66,7 +64,7 @@ def mutate(text: bytes, rng: random.Random) -> bytes:
 def is_canonical(text: bytes) -> bool:
     try:
         return msgspec.json.encode(msgspec.json.decode(text)) == text
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -1,7 +1,5 @@
 """The table of fuzz targets. A target takes bytes and raises if the parser misbehaves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

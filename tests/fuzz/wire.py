@@ -1,7 +1,5 @@
 """Fuzz targets for wire protocols. They use transports in memory and open no socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

@@ -4,15 +4,13 @@ The values are random but seeded. They satisfy the schema's other constraints, a
 the rules name.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from typing import Any
 
 from control_plane.apiserver.apiextensions import cel_rules
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 RULES = "x-kubernetes-validations"
 _NAMES = ("", "a", "b", "*", "*.a", "A_b", "a.b/c", "a/b", "a" * 253 + "/b", "192.0.2.1", "System", "HTTP")
 _STRINGS = (*_NAMES, "/a", "/a b", "0s", "1s", "2s", "https://a", "https://b")

@@ -5,8 +5,6 @@ loaded onto the machine under their image names, so no registry is needed. Needs
 compiles for minutes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

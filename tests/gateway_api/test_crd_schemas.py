@@ -1,7 +1,5 @@
 """Compares our Gateway API CRDs with upstream's standard channel. Needs Go, but no cluster."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Needs root, Go and kubectl, but no cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

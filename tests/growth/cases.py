@@ -1,7 +1,5 @@
 """Chooses which fields grow together. A case is a tuple of their paths."""
 
-from __future__ import annotations
-
 import itertools
 
 from tests.growth import examples, fields

@@ -3,8 +3,6 @@
 Only the container runtime is scripted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

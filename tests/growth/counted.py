@@ -3,8 +3,6 @@
 Usage: counted.py SOCKET -m MODULE [ARGUMENT...]
 """
 
-from __future__ import annotations
-
 import cProfile
 import runpy
 import socket

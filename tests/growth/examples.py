@@ -4,8 +4,6 @@ The keys of the tables are regular expressions for the end of a field's path, an
 A list without an entry gets strings, and a map gets labels.
 """
 
-from __future__ import annotations
-
 from control_plane.node.kubelet import limits
 from tests.parity.kubelet.scenarios import IMAGE, NODE, PROBE_PORT
 

@@ -3,8 +3,6 @@
 The numbers and quantities come from the API schemas, so a new field is covered.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import re
@@ -12,7 +10,7 @@ from collections.abc import Callable, Iterator
 
 from tests.growth import examples, fields
 
-Edit = Callable[[dict], None]
+type Edit = Callable[[dict], None]
 _LARGEST = {"int32": 2**31 - 1, "int64": 2**63 - 1}
 #: These ask for that many pods.
 _COUNTS = r"\.(replicas|parallelism|completions|maxReplicas|minReplicas)$"

@@ -1,7 +1,5 @@
 """Finds every list and map in the schemas of the kinds that tenants write, and grows them."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import re

@@ -4,8 +4,6 @@
 the name of a meter.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import itertools

@@ -5,8 +5,6 @@ Set ``GROWTH`` to a regular expression to run only the cases with a matching fie
 measure another commit. Without ``GROWTH`` or ``FULL=1``, each field grows in at least one case, not in all.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

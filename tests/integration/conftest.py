@@ -1,7 +1,5 @@
 """Clients that we did not write, against a real API server on the embedded store."""
 
-from __future__ import annotations
-
 import gc
 import warnings
 from collections.abc import Iterator

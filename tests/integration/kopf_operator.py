@@ -1,7 +1,5 @@
 """A small operator: each CronTab gets a ConfigMap with the same name that records its image."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import kopf

@@ -1,7 +1,5 @@
 """Upstream's Go client library, speaking protobuf, against a real API server (see client_go/main.go)."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Custom resources through clients that we did not write: the official Python client and a kopf operator."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The HTTP/2 conformance suite h2spec, against a real API server on loopback."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

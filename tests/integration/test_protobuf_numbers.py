@@ -1,7 +1,5 @@
 """Compares the committed protobuf field numbers with those in the released kubectl."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The official Python client: typed objects, watches, patches, pages, errors, leader election's leases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs interleavings, and prints each failure with the command that replays it. See README.md."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

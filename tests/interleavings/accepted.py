@@ -1,7 +1,5 @@
 """Violations that are not bugs, mostly because upstream has the same outcome."""
 
-from __future__ import annotations
-
 import re
 
 #: A regex for the case, one for the violation, and the reason.

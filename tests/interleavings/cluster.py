@@ -3,8 +3,6 @@
 This file and `connection.py` are all that depends on how the product is assembled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sqlite3

@@ -1,7 +1,5 @@
 """The API clients of the components. That of the component under test can delay what it receives."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

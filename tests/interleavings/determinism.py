@@ -3,8 +3,6 @@
 The event loop has no sockets and no threads. When no task can run, time jumps to the next timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import os

@@ -4,8 +4,6 @@ One copy runs the scenario undisturbed, and lists its calls. A second one repeat
 call for each of its faults. So no case pays for the API server's start, or for the steps before its fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Every change in the datastore, in order."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

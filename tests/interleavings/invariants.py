@@ -1,7 +1,5 @@
 """What must hold in every scenario, whatever the fault. Each check yields its violations."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterator
 

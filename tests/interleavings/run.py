@@ -1,7 +1,5 @@
 """One run of a scenario, with at most one fault."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import logging
@@ -35,7 +33,7 @@ _WATCH_FAULTS = ("lag", "expire", "disconnect")
 #: Later calls of the same kind get no faults.
 _MAX_OCCURRENCES = 12
 
-Send = Callable[[], Awaitable[bytes]]
+type Send = Callable[[], Awaitable[bytes]]
 
 
 class Run(logging.Handler):

@@ -1,7 +1,5 @@
 """No controller, scheduler or kubelet goes wrong, whatever happens at any of its calls. See README.md."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """What a scenario is, and what its script can do. Objects are named like `Job/backup`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """Runs the real cluster-backup on a stand-in machine's SQLite. It only does not report to the API."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import re

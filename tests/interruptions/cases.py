@@ -1,7 +1,5 @@
 """Runs an operation without interruption, and then compares each interrupted one with that."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import fcntl

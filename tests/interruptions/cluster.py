@@ -4,8 +4,6 @@ Its API server runs while the unit on `cp1` does, with that unit's datastore, ce
 and CIDRs. A kubelet that starts gets its certificates and registers its Node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

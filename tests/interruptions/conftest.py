@@ -1,7 +1,5 @@
 """Provides the harness."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

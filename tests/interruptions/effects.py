@@ -1,7 +1,5 @@
 """Logs each write of a run, and kills the run or fails the write at the chosen points."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

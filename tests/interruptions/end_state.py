@@ -1,7 +1,5 @@
 """Describes a cluster without what differs between uninterrupted runs: keys, times and generated names."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """Makes the stand-in machines those of `provider: local`, so that commands delete them and `watch` acts."""
 
-from __future__ import annotations
-
 import shutil
 
 import msgspec

@@ -1,7 +1,5 @@
 """Runs one `kubeforge` command in a forked process, with every write passing through `effects`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """What has to hold at every moment, checked on each watch event and each restart of a service."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Serves the installer's SSH sessions. Shell scripts are not run, but answered from the machine's files."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -1,7 +1,5 @@
 """A stand-in machine: a directory, and a model of systemd that remembers which files each unit has read."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -1,7 +1,5 @@
 """The commands that are interrupted."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -4,8 +4,6 @@ Ansible renders a playbook once for each generated inventory, without machines. 
 rendered tasks through the collection's actions to the stand-in machines.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import fcntl
@@ -32,7 +30,7 @@ from kubeforge.state import local as states
 from tests.interruptions import logins, programs
 from tests.interruptions.machines import Machine
 
-Task = dict[str, Any]
+type Task = dict[str, Any]
 _ACTIONS = {
     module.name: importlib.import_module(f"{action.__name__}.{module.name}").ActionModule
     for module in pkgutil.iter_modules(action.__path__)

@@ -1,7 +1,5 @@
 """Chooses the writes at which a command is interrupted, and recognizes them again after a rerun."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Forks the processes of a case. They inherit all imports, so they start in milliseconds."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

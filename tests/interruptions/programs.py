@@ -3,8 +3,6 @@
 The programs in `REAL` run unchanged, except that their subprocesses and their clock are replaced.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import importlib

@@ -1,7 +1,5 @@
 """Release 0.6.0 from this repository's history, as an installer of the same machines and cluster."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

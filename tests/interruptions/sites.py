@@ -1,7 +1,5 @@
 """The machines, the cluster and the admin host of one case, and the commands that run there."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Every cluster is backed up, and `status` says what the machine really has."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Only --allow-data-loss destroys the only copy of a volume."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

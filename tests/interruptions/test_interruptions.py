@@ -1,7 +1,5 @@
 """No command harms a healthy workload, wherever it is interrupted. See README.md."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

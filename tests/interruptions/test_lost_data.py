@@ -3,8 +3,6 @@
 It judges only files, exit codes and `status`, so it can be copied into another release. See README.md.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

@@ -1,7 +1,5 @@
 """With one machine off, a command either does its work, or names the machine before it changes anything."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.interruptions import machines

@@ -1,7 +1,5 @@
 """`plan` and `up` refuse a protection that would break something, and print the lines to add."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

@@ -1,7 +1,5 @@
 """`up` runs the steps that `plan` has printed, and `plan` writes nothing."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Chains find bugs that no uninterrupted run shows. The forked commands inherit a planted bug."""
 
-from __future__ import annotations
-
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import rollout, undo, unit
 

@@ -1,7 +1,5 @@
 """The code of 0.6.0 installs the cluster and is killed, and this one continues. And back again."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

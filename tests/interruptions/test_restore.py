@@ -1,7 +1,5 @@
 """A restore keeps the running pods, and the real controllers take them back to the backup's state."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import meta

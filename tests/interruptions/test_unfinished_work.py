@@ -1,7 +1,5 @@
 """`status` names interrupted work on any admin host, and only `up` applies edits of the inventory."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

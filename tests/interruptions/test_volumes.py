@@ -1,7 +1,5 @@
 """What `plan`, `remove`, `restore` and `rollback` do about local volumes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

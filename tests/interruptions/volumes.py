@@ -5,8 +5,6 @@ copy adds nothing. A volume is mounted while one of its pods is on the node. The
 holds, so a pod that is newer than the hold does not count.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """What users have in the cluster. Each public function is an action of a user."""
 
-from __future__ import annotations
-
 import contextlib
 
 from control_plane.api import errors as api_errors

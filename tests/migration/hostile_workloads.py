@@ -3,8 +3,6 @@
 The PodDisruptionBudget and the local volume are part of the ordinary load.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -4,8 +4,6 @@ The load is a client pod that calls a Service with two replicas by name, a pod t
 out, a StatefulSet with a local PVC, and writes to the API. See also `hostile_workloads`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import re

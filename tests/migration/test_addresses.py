@@ -1,7 +1,5 @@
 """The API's address and the Service CIDR change on an installed cluster under load."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import shutil

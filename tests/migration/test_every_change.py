@@ -4,8 +4,6 @@ It gets Calico's images as test_network_plugin.py does, and upstream's binaries 
 `tests/support/releases.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ flannel's images are built with Go. Those of Calico and CoreDNS are pulled by po
 names a directory with `manifests/` and `images/`, as for `make test-platform`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fnmatch
 import os

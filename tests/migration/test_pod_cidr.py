@@ -1,7 +1,5 @@
 """The pod CIDR and the mask size change on an installed cluster under load."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import shlex

@@ -6,8 +6,6 @@ Ansible variables come from the code that `kubeforge up` uses, so a role is test
     machines.py create|join|destroy INVENTORY FOLDER
 """
 
-from __future__ import annotations
-
 import datetime
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The log shipper's backend against a real OpenSearch, whose program ``OPENSEARCH`` names."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -93,7 +91,7 @@ def batch_of(*texts: str) -> list[records.Record]:
     return [records.Record(10**18 + n, "stdout", text, SOURCE, str(n)) for n, text in enumerate(texts)]
 
 
-Fix = Callable[[], object]
+type Fix = Callable[[], object]
 
 
 def shard_limit(server: OpenSearch, index: str) -> Fix:

@@ -4,8 +4,6 @@ Each module's tests start the binaries in KUBEBUILDER_ASSETS, the directory from
 versions are set in `go.mod`. Needs Go 1.27; the first run compiles for minutes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

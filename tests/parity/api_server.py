@@ -1,7 +1,5 @@
 """Starts either implementation's API server on loopback, with the same flags and its own etcd."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

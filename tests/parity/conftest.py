@@ -1,7 +1,5 @@
 """The fixtures that all parity tests share. README.md describes the tests."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads the list of accepted differences. ``python -m tests.parity.differences`` copies it to the manual."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 from typing import Literal

@@ -6,8 +6,6 @@
 | ``PARITY_CHECKOUT`` | a commit or another checkout of KubeForge to test instead of this checkout |
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

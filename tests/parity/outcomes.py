@@ -3,8 +3,6 @@
 An outcome is a normalized JSON value. A run's outcomes are a dict from scenario name to outcome.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter
@@ -15,10 +13,10 @@ from typing import Any
 from tests.parity import differences
 from tests.support import releases
 
-Outcomes = Mapping[str, Any]
+type Outcomes = Mapping[str, Any]
 #: Given a scenario's name, upstream's outcome and ours, returns the name of the accepted difference that
 #: explains why they differ, or None.
-Explainer = Callable[[str, Any, Any], str | None]
+type Explainer = Callable[[str, Any, Any], str | None]
 _REPORTED = 25
 
 

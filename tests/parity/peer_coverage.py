@@ -5,8 +5,6 @@
 Go binaries that were built with ``-cover`` write their counters to the directory in ``GOCOVERDIR``.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

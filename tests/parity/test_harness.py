@@ -1,7 +1,5 @@
 """The parts that all parity tests share."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.parity import differences, outcomes, peer_coverage

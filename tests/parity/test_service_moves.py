@@ -1,7 +1,5 @@
 """The actions that change the Service CIDR, on both control planes and with the metal load balancer."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """Steady, ordinary use of a cluster. Each activity uses new names, and removes what it has created."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

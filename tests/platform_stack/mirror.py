@@ -1,7 +1,5 @@
 """The only registry that the platform suite's machines can reach."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import tarfile

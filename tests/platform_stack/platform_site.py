@@ -7,8 +7,6 @@
 | PLATFORM_PRODUCTS | the modules in `products/` to install, separated by spaces |
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

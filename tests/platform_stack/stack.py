@@ -1,7 +1,5 @@
 """What the products of the platform suite know about their cluster, and where their charts come from."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The tests depend on each other, in this order. `platform_site.py` lists the environment variables.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

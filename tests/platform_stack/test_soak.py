@@ -5,8 +5,6 @@ The cluster has only the built-in images.
 All measurements are in usage.csv in the test's temporary directory.
 """
 
-from __future__ import annotations
-
 import collections
 import csv
 import itertools
@@ -46,7 +44,7 @@ def soak(site: Site, seconds: float, record: Path) -> None:
         try:
             churn.run_once(site.stack.cluster, f"churn-{started_at:.0f}-{number}")
             values = sample(site)
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             # This fails the test at its end, so that hours of measurements are not lost.
             traceback.print_exc()
             failed_passes.append(number)

@@ -1,7 +1,5 @@
 """Measures what the services use, and decides whether it keeps growing."""
 
-from __future__ import annotations
-
 import shlex
 import statistics
 from collections.abc import Sequence
@@ -10,7 +8,7 @@ from tests.e2e import machines
 from tests.e2e.cluster import Cluster
 
 #: The machine or address, the service, and what is measured.
-Series = tuple[str, str, str]
+type Series = tuple[str, str, str]
 #: Growth up to the larger of this amount and this share is noise.
 _TOLERANCES = {"memory KiB": (4096, 0.05), "files": (5, 0.05), "threads": (2, 0.05), "tasks": (10, 0.05)}
 #: containerd's unit also holds the shims, and the processes of logins are not a service.

@@ -5,8 +5,6 @@
     PATH=$PWD/.cache/programs/jammy/bin:$PATH .venv/bin/pytest tests/component/gateway/test_routes.py
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

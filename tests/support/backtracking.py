@@ -10,8 +10,6 @@ The analysis errs towards reporting: it ignores what lookarounds and word bounda
 Source: Weber and Seidl, "On the degree of ambiguity of finite automata" (the EDA and IDA criteria).
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter

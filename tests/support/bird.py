@@ -1,7 +1,5 @@
 """Runs the BIRD routing daemon for a router or a node."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

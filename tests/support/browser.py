@@ -4,8 +4,6 @@ Source: the Chrome DevTools protocol (`--remote-debugging-pipe`: descriptors 3 a
 message).
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -4,8 +4,6 @@ An object has only the fields that the test passes, so that no default can decid
 arguments in camelCase are API fields. A test file that repeats arguments wraps the builder in a function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fails a test in which a cached pod is changed. Pods share their parts, so that would change others too."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections.abc import Iterator

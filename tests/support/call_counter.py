@@ -1,7 +1,5 @@
 """Counts function calls, as a measure of work that does not depend on the machine's speed."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ They use none of the product's code, so they can also build what the product wou
 certificate has only the extensions that the test asks for, and those that a chain needs since Python 3.13.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections.abc import Iterable

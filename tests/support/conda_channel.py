@@ -1,7 +1,5 @@
 """A conda channel in a directory, with tiny packages in the real format."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -10,8 +10,6 @@ whether or not the others are generated.
     load(server.admin.post, data.namespaces(), data.helm_secrets())
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import itertools
@@ -22,7 +20,7 @@ from concurrent import futures
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 SECRET_BYTES = 50_000_000
 LARGEST_SECRET_BYTES = 1_000_000

@@ -7,8 +7,6 @@ KubeForge. A test that installs packages may also reach the package mirror and t
     python -m tests.support.egress restrict|release INVENTORY
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import subprocess

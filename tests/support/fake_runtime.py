@@ -3,8 +3,6 @@
 Tests that need pods to run use the scripted runtime in ``tests/parity/kubelet/runtime.py``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field

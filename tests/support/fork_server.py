@@ -3,8 +3,6 @@
 `forked_programs.py` starts it. Usage: fork_server.py SOCKET_DESCRIPTOR PROGRAM_AS_JSON
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import importlib

@@ -7,8 +7,6 @@ A command's first start, in each directory and environment, is a real one. Later
 fork servers, so that replicas, or a server and its successor, do not share a hash seed.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """Inputs for fuzz tests: Kubernetes-like JSON values, and objects with one invalid part."""
 
-from __future__ import annotations
-
 import os
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds Gateways, routes and Services as an API server stores them, for tests that process them."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ It is the distribution's daemon, in a mount namespace where libvirt's directorie
 VMs outlive the daemon, and the next one in the same directory finds them again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs the commands of docs/images.md as they are printed there."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@
 ``tests/e2e/test_layouts.py`` takes each through its whole life cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -5,8 +5,6 @@ They validate input by the real backends' rules, and can be made unavailable.
 Source: Loki's HTTP API and its validation of labels; Elasticsearch's bulk API; RFC 5424 and RFC 6587.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re
@@ -17,7 +15,7 @@ from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-Answer = tuple[int, bytes]
+type Answer = tuple[int, bytes]
 _SYSLOG = re.compile(
     rb"<(\d{1,3})>1 (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{1,6}Z) (\S+) (\S{1,48}) - - "
     rb'\[kubernetes@32473((?: [!#-<>-\\^-~]{1,32}="(?:[^"\\\]]|\\["\\\]])*")+)\] (.*)',

@@ -1,7 +1,5 @@
 """A D-Bus with a fake logind, for testing the kubelet's graceful node shutdown."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

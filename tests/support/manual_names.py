@@ -1,7 +1,5 @@
 """Finds the names in the manual that the repository no longer has: identifiers, settings and paths."""
 
-from __future__ import annotations
-
 import fnmatch
 import functools
 import re

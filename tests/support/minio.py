@@ -1,7 +1,5 @@
 """A real S3 server with one bucket."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """A name server for tests, which knows only the names that it is given."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Gives API servers that run from a checkout the protobuf encoder that installed ones have."""
 
-from __future__ import annotations
-
 import functools
 import platform
 from pathlib import Path

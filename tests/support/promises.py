@@ -14,8 +14,6 @@ Caches and statuses lag, so a write breaks a promise only if no recent version o
 it. A ready pod counts as available, so `minReadySeconds` must have passed within the lag.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator

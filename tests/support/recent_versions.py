@@ -1,7 +1,5 @@
 """The versions of each object that a controller with a lagging cache may still be acting on."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable
@@ -9,7 +7,7 @@ from dataclasses import dataclass, field
 
 from control_plane.api.meta import namespace_of, uid_of
 
-Predicate = Callable[[dict], object]
+type Predicate = Callable[[dict], object]
 
 
 @dataclass

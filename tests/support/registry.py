@@ -2,8 +2,6 @@
 and records requests.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """A cluster to rehearse: real etcd, and workloads that either implementation's control plane has written."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads from the output of `kubeforge up` which steps it ran, as `kubeforge plan -o json` names them."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -1,7 +1,5 @@
 """Runs a command and then stops every process that it left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

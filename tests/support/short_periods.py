@@ -3,8 +3,6 @@
 Usage: short_periods.py '{"package.module.CONSTANT": SECONDS}' MODULE [ARGUMENT...]
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import json

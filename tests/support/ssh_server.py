@@ -1,7 +1,5 @@
 """An SSH server on loopback that runs commands locally, for tests that only need SSH to a machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Free subnets for tests that add addresses to this computer's own network namespace."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """Seeded random objects of any built-in type, in the form in which the API server stores them."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import random

@@ -1,7 +1,5 @@
 """This computer's ufw, with the package's default settings, in another network namespace."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs a program with the capabilities and the umask that its role gives to its systemd unit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

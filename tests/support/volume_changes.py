@@ -1,7 +1,5 @@
 """A volume's files, and the changes to them that a copier which compares times could miss."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Builds local volumes and the records of their copies."""
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import uuid

@@ -1,13 +1,8 @@
 """Polling helpers whose pauses are neither too long nor too short."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-Answer = TypeVar("Answer")
 
 
 def poll_interval(since: float, minimum: float = 0.03, maximum: float = 0.15) -> float:
@@ -17,7 +12,7 @@ def poll_interval(since: float, minimum: float = 0.03, maximum: float = 0.15) ->
     return min(maximum, max(minimum, (time.monotonic() - since) / 8))
 
 
-def eventually(
+def eventually[Answer](
     probe: Callable[[], Answer | None],
     what: str = "what was waited for",
     seconds: float = 60.0,

@@ -1,7 +1,5 @@
 """Runs the targets of `make fuzz` on their seeds and on earlier findings."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

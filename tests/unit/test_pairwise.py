@@ -1,7 +1,5 @@
 """The generator of the convergence tests' inventories covers every possible pair with few rows."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Each check in ``tests/support/promises.py`` reports a write that breaks its promise."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.promises import Promises

@@ -1,7 +1,5 @@
 """The soak test's rule for a measurement that keeps growing."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.platform_stack import usage

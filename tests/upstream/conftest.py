@@ -3,8 +3,6 @@
 One node of upstream's kubelet on a real containerd, upstream's scheduler and controller manager.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Workloads on our API server with upstream's scheduler, controllers and kubelet."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kubeforge.software.bundle import images

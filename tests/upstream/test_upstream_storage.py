@@ -1,7 +1,5 @@
 """One etcd, two API servers with the same flags, ours and upstream's: each sees what the other wrote."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ swap, project quotas and an outdated kernel. apt is slow under emulation, so of 
     python -m tests.vm.cloud_image
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import struct

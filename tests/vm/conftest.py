@@ -5,8 +5,6 @@
 The last test removes the VM.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

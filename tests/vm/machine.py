@@ -1,7 +1,5 @@
 """A single-node cluster on a libvirt VM, with deadlines that allow for emulation."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -3,8 +3,6 @@
 QEMU loads the distribution's kernel directly. The VM is on a bridge that reaches only the package mirror.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """An Ubuntu 26.04 server with Ubuntu's kernel, whose administrator needs a password for sudo-rs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

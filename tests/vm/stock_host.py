@@ -4,8 +4,6 @@ Three steps would take an hour under emulation, so they run on this computer and
 VM's caches: `make venv`, building the bundle, and building the machine image.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A single-node cluster on an emulated aarch64 server, installed from this computer."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

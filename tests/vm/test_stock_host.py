@@ -3,8 +3,6 @@
 The tests run in order on one VM.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What only a machine with its own kernel shows: cgroup v2, AppArmor, swap, reboots and power cuts."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

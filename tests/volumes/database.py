@@ -1,7 +1,5 @@
 """This computer's PostgreSQL as an image and a StatefulSet, and a client that keeps inserting rows."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import platform

@@ -1,7 +1,5 @@
 """On an HA cluster with S3, default copies of a busy PostgreSQL are whole, and their pause does no harm."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import itertools
 import json

@@ -3,8 +3,6 @@
 The tests share one cluster, and each continues where the one before has left it.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

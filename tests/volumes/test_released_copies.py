@@ -1,7 +1,5 @@
 """The copies of a volume that 0.7.0 has made come back after the upgrade, also after a prune."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -9,19 +9,17 @@ callers can compare by identity.
 Source: sigs.k8s.io/structured-merge-diff fieldpath/{set,element,serialize}.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from control_plane.api import go_numbers, memo
 
 #: A node of a set; the set itself is its root node.
-FieldSet: TypeAlias = dict[str, Any]
-Path: TypeAlias = tuple[str, ...]
+type FieldSet = dict[str, Any]
+type Path = tuple[str, ...]
 
 #: A member with nothing below. Shared: never change it.
 LEAF: Final[FieldSet] = {}

@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,tofieldset,compare,merge,remove}.go.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -356,7 +354,7 @@ class MapList(AssociativeList):
             for key, key_prefix in self._key_prefixes:
                 text += key_prefix + json_text(item[key])
             text += "}"
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             return self._path_element_with_defaults(item)
         if is_cacheable:
             self._path_element_cache.store(cache_key, text)

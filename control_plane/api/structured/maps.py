@@ -3,11 +3,9 @@
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,tofieldset,compare,merge,remove}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -28,7 +26,6 @@ from control_plane.api.structured.values import (
     is_json_equal,
 )
 
-T = TypeVar("T")
 _encode: Final = msgspec.json.Encoder().encode
 #: For each type. The names are declared ones, so these sets are at most a few times as large as the schema.
 _MAX_LEAF_SETS: Final = 4
@@ -62,7 +59,7 @@ class AtomicMap(Type):
 
 
 #: Path element; type; whether that is a leaf whatever the value; a scalar's Python types, else None.
-DeclaredField = tuple[str, Type, bool, frozenset[type] | None]
+type DeclaredField = tuple[str, Type, bool, frozenset[type] | None]
 
 
 def declare_field(name: str, field_type: Type) -> DeclaredField:
@@ -345,7 +342,7 @@ class CachingMap(GranularMap):
         #: Results by the hash of the operation and value.
         self._field_set_cache: memo.Memo[int, Any] = memo.Memo(self._MAX_ENTRIES)
 
-    def _compute_cached(self, value: Any, operation: tuple[object, ...], compute: Callable[[], T]) -> T:
+    def _compute_cached[T](self, value: Any, operation: tuple[object, ...], compute: Callable[[], T]) -> T:
         text = _encode(value)
         if len(text) > self._MAX_LENGTH:
             return compute()

@@ -6,8 +6,6 @@ Source: k8s.io/kube-openapi pkg/schemaconv/{smd,openapi}.go; which fields object
 tags of upstream's Go types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final

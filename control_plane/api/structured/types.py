@@ -8,8 +8,6 @@ null.
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,validate,tofieldset,compare,merge,remove}.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api.structured.lists import AssociativeList, AtomicList, BadElement, MapList, SetList
 from control_plane.api.structured.maps import (
     ATOMIC_ANY,

@@ -6,8 +6,6 @@ Managers of versions that are no longer served are dropped.
 Source: sigs.k8s.io/structured-merge-diff merge/{update,conflict}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any, Final, Protocol
 
@@ -18,7 +16,7 @@ from control_plane.api.structured.fieldset import EMPTY, FieldSet
 from control_plane.api.structured.types import Difference, Type
 
 #: Removes the fields that a write cannot change from a set.
-Filter = Callable[[FieldSet], FieldSet]
+type Filter = Callable[[FieldSet], FieldSet]
 _MAX_RECONCILED: Final = 4096
 
 
@@ -30,7 +28,7 @@ class VersionedFieldSet(msgspec.Struct, frozen=True, gc=False):
     applied: bool
 
 
-Managers = dict[Hashable, VersionedFieldSet]
+type Managers = dict[Hashable, VersionedFieldSet]
 
 
 class VersionConverter(Protocol):

@@ -5,8 +5,6 @@ ABSENT marks a missing field, which is different from null.
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,validate}.go.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/chain.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from time import perf_counter
 

@@ -6,8 +6,6 @@ their own documents.
 Source: k8s.io/apiserver/pkg/admission/config.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any

@@ -1,23 +1,20 @@
 """Evaluates the CEL expressions of admission without stalling the event loop."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from control_plane.apiserver import offloading
 
 if TYPE_CHECKING:
     from control_plane.lib.cel.library import authz
 
-T = TypeVar("T")
 
 #: CEL cost that takes about ten milliseconds. Upstream allows 500 times as much for one policy.
 _INLINE_COST: Final = 20_000
 
 
-async def evaluate(
+async def evaluate[T](
     user: str,
     run: Callable[[], T],
     check_cache: authz.CheckCache,

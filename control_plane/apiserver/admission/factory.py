@@ -1,7 +1,5 @@
 """Builds the admission chain from the API server's flags."""
 
-from __future__ import annotations
-
 from control_plane.api import scheme
 from control_plane.apiserver.admission import chain, configuration, manifests, matching, objects, plugin
 from control_plane.apiserver.admission.plugin_order import (

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, Protocol
 
 import msgspec
@@ -12,7 +10,7 @@ import msgspec
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.request import RequestContext
 
-Operation = Literal["CREATE", "UPDATE", "DELETE", "CONNECT"]
+type Operation = Literal["CREATE", "UPDATE", "DELETE", "CONNECT"]
 
 
 class Reinvocation(msgspec.Struct):

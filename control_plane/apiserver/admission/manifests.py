@@ -6,8 +6,6 @@ API. Only they can intercept changes to API-based webhooks and policies.
 Source: KEP-5793, k8s.io/apiserver/pkg/admission/plugin/manifest, .../{policy,webhook}/manifest/loader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging
@@ -32,9 +30,9 @@ _API_VERSION = "admissionregistration.k8s.io/v1"
 _SUFFIXES = (".yaml", ".yml", ".json")
 
 #: Validates and defaults a document as the API would. Raises StatusError.
-Check = Callable[[Object], Object]
+type Check = Callable[[Object], Object]
 #: A directory's objects by kind, sorted by name.
-ManifestsByKind = Mapping[str, Sequence[Object]]
+type ManifestsByKind = Mapping[str, Sequence[Object]]
 
 
 def _validate_static_webhooks(obj: Object) -> None:

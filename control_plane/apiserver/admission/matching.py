@@ -7,8 +7,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/webhook (generic/webhook.go, predi
 namespace, predicates/object), pkg/admission/plugin/policy/matching/matching.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 

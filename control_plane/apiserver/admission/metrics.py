@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from prometheus_client import REGISTRY

@@ -3,8 +3,6 @@
 Source: the listers of client-go's shared informers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api import memo

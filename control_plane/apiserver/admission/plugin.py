@@ -5,8 +5,6 @@ A plugin declares its resources and operations in two tables, and is only called
 Source: k8s.io/apiserver/pkg/admission (interfaces.go, handler.go, errors.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import ClassVar, NamedTuple
 
@@ -22,7 +20,7 @@ class Target(NamedTuple):
     subresource: str = ""
 
 
-Scope = Mapping[Target, tuple[Operation, ...]]
+type Scope = Mapping[Target, tuple[Operation, ...]]
 CREATE: tuple[Operation, ...] = ("CREATE",)
 UPDATE: tuple[Operation, ...] = ("UPDATE",)
 WRITE: tuple[Operation, ...] = ("CREATE", "UPDATE")

@@ -3,15 +3,14 @@
 Source: kubernetes/pkg/kubeapiserver/options/plugins.go (order and defaults).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec
 
 from control_plane.api import scheme, suggestions
 from control_plane.api.meta import Object
-from control_plane.apiserver.admission import manifests, matching, objects, plugin
+from control_plane.apiserver.admission import manifests, matching, plugin
+from control_plane.apiserver.admission.objects import Objects
 from control_plane.apiserver.admission.plugins import (
     always,
     always_pull_images,
@@ -57,7 +56,7 @@ class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
 class PluginDependencies(msgspec.Struct, frozen=True):
     """The dependencies that admission plugins are built from."""
 
-    objects: objects.Objects
+    objects: Objects
     authorizer: Authorization
     clock: Clock
     options: AdmissionOptions
@@ -72,7 +71,7 @@ class PluginDependencies(msgspec.Struct, frozen=True):
         return self.configurations.get(name)
 
 
-Builder = Callable[[PluginDependencies], plugin.Plugin]
+type Builder = Callable[[PluginDependencies], plugin.Plugin]
 
 #: All plugins in the order in which they run.
 PLUGINS: Mapping[str, Builder] = {

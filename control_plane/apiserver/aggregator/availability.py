@@ -5,8 +5,6 @@ Each is probed after a change and every 30 seconds. All API servers write the sa
 Source: k8s.io/kube-aggregator/pkg/controllers/status/{local,remote}.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -6,8 +6,6 @@ and marked ``Stale``, and the next attempt comes sooner. The APIService's condit
 Source: k8s.io/kube-aggregator/pkg/apiserver (handler_apis.go, handler_discovery.go); KEP-3352.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -5,8 +5,6 @@ Without aggregated servers, this costs one check of an empty table.
 Source: k8s.io/kube-aggregator/pkg/apiserver/apiserver.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

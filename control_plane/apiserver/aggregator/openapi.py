@@ -6,8 +6,6 @@ one, with schemas and paths left as raw JSON.
 Source: k8s.io/kube-aggregator/pkg/controllers/openapi, openapiv3; k8s.io/kube-openapi/pkg/aggregator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -3,8 +3,6 @@
 Source: k8s.io/kube-openapi/pkg/openapiconv/convert.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

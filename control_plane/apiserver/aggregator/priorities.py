@@ -5,8 +5,6 @@ k8s.io/kube-aggregator/pkg/apis/apiregistration/v1/helper (order), kubernetes/pk
 crdregistration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: k8s.io/kube-aggregator/pkg/apiserver/handler_proxy.go, k8s.io/apimachinery/pkg/util/proxy.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.apiserver import http

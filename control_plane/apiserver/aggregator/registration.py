@@ -4,8 +4,6 @@ Source: k8s.io/kube-aggregator/pkg/controllers/autoregister, kubernetes/pkg/cont
 crdregistration, kubernetes/pkg/controlplane/apiserver/aggregator.go (apiServicesToRegister).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kube-aggregator/pkg/apiserver (apiserver.go, handler_proxy.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

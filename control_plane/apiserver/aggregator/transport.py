@@ -3,8 +3,6 @@
 Source: k8s.io/kube-aggregator/pkg/apiserver/handler_proxy.go, k8s.io/client-go/transport (round_trippers.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/controller/apiapproval, pkg/apihelpers/helpers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 

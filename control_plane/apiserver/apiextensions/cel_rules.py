@@ -8,8 +8,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel (compilation
 KEP-4008.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -41,7 +39,7 @@ _MAX_CACHED_DEPTH = 8
 
 
 #: Whether the nearest correlated ancestor is unchanged. Only called when a rule fails.
-_UnchangedCheck = Callable[[], bool]
+type _UnchangedCheck = Callable[[], bool]
 
 
 def _never_unchanged() -> bool:

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/tableconvertor.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import datetime

@@ -3,8 +3,6 @@
 Compilation happens on first use, from the stored bytes, because most of a cluster's CRDs are rarely used.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import cached_property
@@ -146,7 +144,7 @@ class CompiledSchema:
             has_long_numbers = _LONG_NUMBER in data.translate(_DIGITS_TO_ZEROS)
             try:
                 obj = _decode(data) if has_long_numbers else _decode_normalizing_floats(data)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 obj = None
             if (
                 obj is not None

@@ -4,8 +4,6 @@ Source: kubernetes/apiextensions-apiserver pkg/controller (status, establish, no
 apiapproval), pkg/apihelpers/helpers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any

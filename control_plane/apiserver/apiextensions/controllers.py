@@ -7,8 +7,6 @@ Source: kubernetes/apiextensions-apiserver pkg/controller (status/naming_control
 establish/establishing_controller.go, finalizer/crd_finalizer.go, nonstructuralschema, apiapproval).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/conversion (nop_convert
 metrics.go).
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import time
@@ -65,7 +63,7 @@ _LEGACY_DURATION = Histogram(
 
 
 #: Builds the error for a failed call from a message.
-ErrorFactory = Callable[[str], StatusError]
+type ErrorFactory = Callable[[str], StatusError]
 
 
 class Converter(Protocol):

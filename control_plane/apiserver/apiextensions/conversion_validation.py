@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Iterable
@@ -95,6 +93,6 @@ def _ca_bundle_error(text: str) -> str:
     try:
         if x509.load_pem_x509_certificates(base64.b64decode(text)):
             return ""
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         pass
     return "unable to load root certificates: unable to parse bytes as PEM block"

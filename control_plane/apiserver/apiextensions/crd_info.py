@@ -1,7 +1,5 @@
 """Parses the parts of a CRD that serving needs. The large schemas are read only on demand."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresourcedefinition (strategy.go, etcd.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from contextvars import ContextVar

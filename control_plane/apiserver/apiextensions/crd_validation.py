@@ -7,8 +7,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation/val
 pkg/apis/apiextensions/v1/conversion.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/defaulting/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api.errors import FieldError, field_invalid

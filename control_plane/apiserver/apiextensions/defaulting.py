@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/defaulting/algorithm.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +10,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import schemas
 
 #: Fills defaults into a value, in place.
-Defaulter = Callable[[Any], None]
+type Defaulter = Callable[[Any], None]
 
 
 def copy_json(value: Any) -> Any:

@@ -3,8 +3,6 @@
 Source: Go's net/mail (ParseAddress).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

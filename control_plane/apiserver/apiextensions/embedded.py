@@ -3,12 +3,10 @@
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/objectmeta (coerce.go, validation.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,18 +17,17 @@ from control_plane.apiserver.apiextensions import schemas
 from control_plane.apiserver.registry.strategy import validate_path_segment_name
 from control_plane.apiserver.registry.validation import objectmeta
 
-T = TypeVar("T")
 #: (value, path, errors)
-Check = Callable[[Any, str, list[FieldError]], None]
+type Check = Callable[[Any, str, list[FieldError]], None]
 #: (value, path, unknown fields). Changes the value in place. Raises StatusError.
-Coerce = Callable[[Any, str, list[str]], None]
+type Coerce = Callable[[Any, str, list[str]], None]
 
 
 def _is_embedded(node: Object) -> bool:
     return bool(node.get(schemas.EMBEDDED))
 
 
-def _compile_embedded_walker(
+def _compile_embedded_walker[T](
     node: Object, visit: Callable[[Object, str, list[T]], None]
 ) -> Callable[[Any, str, list[T]], None] | None:
     """Calls ``visit`` for every embedded object in a value, with its path and a list for its findings."""

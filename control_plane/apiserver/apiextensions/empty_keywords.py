@@ -4,8 +4,6 @@ Decoding treats an empty list or map as unset. Upstream rejects a few, which Jav
 every schema unless told otherwise. They are put back for validation, so they are never stored.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.api.meta import Object

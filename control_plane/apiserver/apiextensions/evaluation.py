@@ -1,7 +1,5 @@
 """Decides where a custom resource is validated, and holds the per-request state of its CEL rules."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import deque

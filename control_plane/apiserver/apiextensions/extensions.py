@@ -1,7 +1,5 @@
 """Wires up CRD validation, serving and controllers."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from control_plane.apiserver.apiextensions import controllers, crd_info, crd_registry, serving

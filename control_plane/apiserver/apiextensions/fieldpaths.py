@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel/validation.go (ValidFieldPath).
 """
 
-from __future__ import annotations
-
 import re
 
 from control_plane.api.meta import Object

@@ -6,8 +6,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/validation/formats.go, 
 pkg/validation/strfmt (default.go, date.go, duration.go, time.go).
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable

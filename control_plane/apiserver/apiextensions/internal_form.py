@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/{types,types_jsonschema}.go.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection
 from typing import Any, Final
@@ -12,9 +10,9 @@ from typing import Any, Final
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 
-Printer = Callable[[Any], Any]
+type Printer = Callable[[Any], Any]
 #: Maps an internal field name to its JSON name, zero value and formatter.
-Fields = dict[str, tuple[str, Any, Printer | None]]
+type Fields = dict[str, tuple[str, Any, Printer | None]]
 
 
 def invalid_error(path: str, formatted: Any, detail: str) -> FieldError:

@@ -6,8 +6,6 @@ A path that leads nowhere has no results; nothing is an error at run time.
 Source: k8s.io/client-go/util/jsonpath (parser.go, jsonpath.go).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -16,7 +14,7 @@ from control_plane.api import go_numbers
 from control_plane.apiserver.apiextensions import schemas
 
 #: Maps a value and the root object to the values that a step selects.
-Step = Callable[[Any, Any], Iterable[Any]]
+type Step = Callable[[Any, Any], Iterable[Any]]
 
 _FIELD = re.compile(r"(?:\\.|[^\s.\[\](){}'\"|=!<>&,:?@$*\\])+")
 _INDEX = re.compile(r"-?\d+")

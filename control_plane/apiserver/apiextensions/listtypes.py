@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/listtype/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -16,7 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import schemas
 
 #: (value, path, errors)
-Check = Callable[[Any, str, list[FieldError]], None]
+type Check = Callable[[Any, str, list[FieldError]], None]
 
 #: The hashes of numbers are predictable, so a client can choose numbers that take quadratic time in a set.
 _MAX_HASHED_NUMBERS = 256
@@ -58,7 +56,7 @@ def are_plainly_unique(items: list[Any], keys: tuple[str, ...] | None) -> bool:
         if len(values) > _MAX_HASHED_NUMBERS and set(map(type, values)) != {str}:
             return False
         return len(set(values)) == len(values)
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return False
 
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kube-openapi pkg/validation/validate (validator.go, values.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -13,7 +11,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import schemas
 
-Check = Callable[[Any, str, list[FieldError], Any], int]
+type Check = Callable[[Any, str, list[FieldError], Any], int]
 
 _INT32: Final = range(-(1 << 31), 1 << 31)
 _INT64: Final = range(-(1 << 63), 1 << 63)

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/controller/openapi/builder/builder.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import cache
 

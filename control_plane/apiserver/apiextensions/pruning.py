@@ -6,8 +6,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/pruning (algorit
 (prune.go, PruneNonNullableNullsWithoutDefaults).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -17,7 +15,7 @@ from control_plane.apiserver.apiextensions import schemas
 #: Characters of a path in a warning. A body can have 300,000 unknown fields below one long key.
 _MAX_PATH_LENGTH = 256
 #: Takes a value, its path and a list for the pruned paths. Changes the value in place.
-Pruner = Callable[[Any, str, list[str]], None]
+type Pruner = Callable[[Any, str, list[str]], None]
 _CONTAINERS = (dict, list)
 _SCALARS = frozenset((str, int, bool, float))
 

@@ -5,8 +5,6 @@ an update leaves unchanged, whose errors would be ratcheted. True means that ``v
 nothing. False only means that it has to look.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any, Final
@@ -16,7 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import listtypes, numbers, schemas, value_validation
 
 #: Takes a value and its old value, or None.
-Predicate = Callable[[Any, Any], bool]
+type Predicate = Callable[[Any, Any], bool]
 
 #: Keywords that are too rare to deserve a second implementation.
 _RARE_KEYWORDS: Final = ("allOf", "oneOf", "not", "uniqueItems")

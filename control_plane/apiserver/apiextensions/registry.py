@@ -7,8 +7,6 @@ Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/etcd.go,
 pkg/apiserver/customresource_handler.go (crdConversionRESTOptionsGetter).
 """
 
-from __future__ import annotations
-
 import builtins
 import contextlib
 from collections.abc import Callable, Mapping

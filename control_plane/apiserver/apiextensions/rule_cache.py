@@ -9,8 +9,6 @@ old ones. Transition rules are always evaluated.
 Entries have a fixed size, and all CRDs share two bounded tables.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from typing import Any, Final

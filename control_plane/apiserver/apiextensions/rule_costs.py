@@ -4,8 +4,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation (va
 cel_validation.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api import errors

@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/etcd.go (ScaleREST).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import strategy as strategies

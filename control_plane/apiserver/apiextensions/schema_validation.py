@@ -4,8 +4,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation (va
 cel_validation.go).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Keywords and helpers for CRD schemas, which are kept as plain dicts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -7,8 +7,6 @@ others.
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.go.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Mapping

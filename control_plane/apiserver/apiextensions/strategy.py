@@ -3,8 +3,6 @@
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource (strategy.go, validator.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/validation.go; K
 sig-api-machinery/20190425-structural-openapi.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -8,8 +8,6 @@ Source: k8s.io/kube-openapi pkg/validation (validate, errors), kubernetes/apiext
 pkg/apiserver/validation (validation.go, ratcheting.go); KEP-4008.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -28,7 +26,7 @@ class Missing:
 
 MISSING: Final = Missing()
 #: (value, path, errors, old value) → passed checks.
-Check = Callable[[Any, str, list[FieldError], Any], int]
+type Check = Callable[[Any, str, list[FieldError], Any], int]
 _NUMERIC = frozenset(("integer", "number"))
 #: With a format, a type error names the formats of the schema and of the value instead of their types.
 _GO_FORMATS: Final = {"integer": "int64", "number": "float64"}

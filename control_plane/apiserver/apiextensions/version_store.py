@@ -4,8 +4,6 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.
 (crdConversionRESTOptionsGetter).
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections import OrderedDict

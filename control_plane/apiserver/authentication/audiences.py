@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/authenticator/{audagnostic,audiences}.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.apiserver.authentication import interface

@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/auth/authenticator/token/bootstrap, cluster-bootstrap/token/{api,util}.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac

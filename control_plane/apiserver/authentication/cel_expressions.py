@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/cel, plugin/pkg/authenticator/token/oidc/oidc.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/apis/apiserver/{v1,v1beta1,validation}, KEP-3331, KEP-4633.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit

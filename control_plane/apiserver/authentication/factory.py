@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/kubeapiserver/{authenticator/config.go,options/authentication.go}.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import timedelta

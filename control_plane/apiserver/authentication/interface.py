@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/authenticator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ New issuers must become ready before they replace the old ones.
 Source: kubernetes/pkg/kubeapiserver/options/authentication.go (updateAuthenticationConfig).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

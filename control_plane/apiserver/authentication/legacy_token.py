@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/serviceaccount/{legacy.go,metrics.go}, KEP-2799.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac
@@ -61,7 +59,7 @@ def check_secret(secret: Object, token: str) -> None:
         raise errors.unauthorized("Token has been invalidated")
     try:
         stored_token = base64.b64decode((secret.get("data") or {}).get("token") or "")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         stored_token = b""
     if not hmac.compare_digest(stored_token, token.encode()):
         raise errors.unauthorized("Token does not match server's copy")

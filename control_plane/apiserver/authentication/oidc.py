@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/plugin/pkg/authenticator/token/oidc/oidc.go, OpenID Con
 distributed claims).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ key rotation is automatic.
 Source: github.com/coreos/go-oidc, OpenID Connect Discovery 1.0, RFC 7517.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii
@@ -37,7 +35,7 @@ _RETRY_SECONDS = 10.0
 _NOT_BEFORE_LEEWAY = 300.0
 _GOOGLE = "https://accounts.google.com"
 
-Claims = dict[str, Any]
+type Claims = dict[str, Any]
 
 
 class InvalidToken(Exception):
@@ -251,7 +249,7 @@ def _parse_public_key(entry: Claims, algorithm: str) -> Any:
         return None
     try:
         return ECAlgorithm.from_jwk(entry) if kind == "EC" else RSAAlgorithm.from_jwk(entry)
-    except (PyJWTError, ValueError, binascii.Error):
+    except PyJWTError, ValueError, binascii.Error:
         return None
 
 
@@ -296,5 +294,5 @@ def _format_go_time(seconds: float | None) -> str:
         return "0001-01-01 00:00:00 +0000 UTC"
     try:
         return time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(seconds))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return str(seconds)

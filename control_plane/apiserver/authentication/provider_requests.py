@@ -1,7 +1,5 @@
 """Small GET requests to identity providers. Source: net/http of Go as the OpenID library uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from urllib.parse import urljoin, urlsplit

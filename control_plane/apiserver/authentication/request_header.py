@@ -5,8 +5,6 @@ The headers stay in the request, and the caller must remove them.
 Source: k8s.io/apiserver/pkg/authentication/request/headerrequest/requestheader.go.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cryptography import x509

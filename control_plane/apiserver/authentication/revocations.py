@@ -4,8 +4,6 @@ The records come from the store's cache, which every worker of every API server 
 A request costs a dictionary lookup. See ``control_plane.api.node_credentials`` for the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api import errors, node_credentials

@@ -6,8 +6,6 @@ a token becomes invalid as soon as its pod or service account is gone.
 Source: kubernetes/pkg/serviceaccount/{jwt.go,claims.go,legacy.go,util.go}.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import time
@@ -287,7 +285,7 @@ def peek_token(token: str) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
             msgspec.json.decode(base64.urlsafe_b64decode(segment + "=" * (-len(segment) % 4)))
             for segment in parts[:2]
         )
-    except (binascii.Error, ValueError, msgspec.DecodeError):
+    except binascii.Error, ValueError, msgspec.DecodeError:
         return {}, {}
     if not isinstance(header, dict) or not isinstance(payload, dict):
         return {}, {}

@@ -4,8 +4,6 @@ Source: kubernetes/pkg/registry/core/serviceaccount/storage/token.go,
 pkg/serviceaccount/{claims.go,openidmetadata.go}.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ A key's ID is derived from the key, so that every API server finds the same one 
 Source: kubernetes/pkg/serviceaccount/{jwt.go,keys}, k8s.io/client-go/util/keyutil.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -26,8 +24,8 @@ JWS = PyJWS(algorithms=list(ALGORITHMS))
 _PEM = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----[^-]*(?:-[^-]+){0,32}-----END \1-----")
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 
-PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
-PrivateKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
+type PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
+type PrivateKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
 
 
 class VerificationKey(msgspec.Struct, frozen=True):

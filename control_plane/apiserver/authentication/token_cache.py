@@ -5,8 +5,6 @@ Errors are not cached. The keys are digests, so the cache holds no tokens.
 Source: k8s.io/apiserver/pkg/authentication/token/cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/token/tokenfile/tokenfile.go.
 """
 
-from __future__ import annotations
-
 import csv
 import logging
 from pathlib import Path

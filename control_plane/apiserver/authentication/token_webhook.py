@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/plugin/pkg/authenticator/token/webhook/webhook.go.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from control_plane.api import errors

@@ -5,8 +5,6 @@ The first success wins. A request without credentials is anonymous, and one with
 Source: k8s.io/apiserver/pkg/authentication/{request/union,group,request/anonymous,request/bearertoken}.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 

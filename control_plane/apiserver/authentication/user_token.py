@@ -5,8 +5,6 @@ exists. Deleting the record revokes it immediately, and creating a record grants
 the record's UID, so recreating the record does not restore it.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable
@@ -78,7 +76,7 @@ class UserTokenAuthenticator:
             try:
                 key.verify(token)
                 claims = msgspec.convert(payload, Claims)
-            except (PyJWTError, msgspec.ValidationError):
+            except PyJWTError, msgspec.ValidationError:
                 continue
             # These tokens must never authenticate as a system component.
             if _RECORD_NAME.fullmatch(claims.jti) and not any(

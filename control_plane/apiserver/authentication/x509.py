@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authentication/request/x509/x509.go (CommonNameUserConversion).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 

@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/auth/authorizer/abac/abac.go, pkg/apis/abac (v0, v1beta1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

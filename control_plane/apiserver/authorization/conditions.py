@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authorization/cel.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from functools import cache

@@ -6,8 +6,6 @@ exempt, as are ``system:masters``.
 Source: kubernetes/pkg/registry/rbac/{escalation_check.go,validation/rule.go,*/policybased/storage.go}.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api import errors, meta

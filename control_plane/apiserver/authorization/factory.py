@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/kubeapiserver/{authorizer/{config,reload}.go,options/authorization.go}.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

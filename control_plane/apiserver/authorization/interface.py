@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/authorization/authorizer.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec

@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/authorization/{metrics,cel}/metrics.go, pkg/endpoin
 plugin/pkg/authorizer/webhook/metrics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 

@@ -5,8 +5,6 @@ Request bodies are checked by the NodeRestriction admission plugin.
 Source: kubernetes/plugin/pkg/auth/authorizer/node/node_authorizer.go, pkg/auth/nodeidentifier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

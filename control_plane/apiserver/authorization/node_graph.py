@@ -7,8 +7,6 @@ Source: kubernetes/plugin/pkg/auth/authorizer/node/{graph.go,graph_populator.go}
 pkg/api/v1/{pod,persistentvolume}.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Literal
@@ -22,7 +20,7 @@ from control_plane.api.pod_references import pod_config_maps as pod_config_maps
 from control_plane.api.pod_references import pod_secrets as pod_secrets
 from control_plane.apiserver.storage.interface import Event, Store
 
-Kind = Literal[
+type Kind = Literal[
     "configmaps",
     "persistentvolumeclaims",
     "persistentvolumes",
@@ -35,7 +33,7 @@ Kind = Literal[
     "volumeattachments",
 ]
 #: (kind, namespace, name)
-Vertex = tuple[str, str, str]
+type Vertex = tuple[str, str, str]
 MIRROR_ANNOTATION = "kubernetes.io/config.mirror"
 #: The volume types of PersistentVolumes with a ``secretRef``, which can name a namespace.
 _VOLUME_SECRET_REFS = pod_references.SECRET_REF_VOLUMES

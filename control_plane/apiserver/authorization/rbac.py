@@ -7,8 +7,6 @@ any role or binding changes.
 Source: kubernetes/plugin/pkg/auth/authorizer/rbac/rbac.go, pkg/registry/rbac/validation/rule.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -25,7 +23,7 @@ NO_OPINION = interface.Decision("no-opinion")
 #: The size of the decision cache, which is cleared when it is full.
 CACHE_SIZE = 20_000
 
-Subject = tuple[str, str]
+type Subject = tuple[str, str]
 _MANY_RULES = 1000
 
 

@@ -6,8 +6,6 @@ Source: kubernetes/pkg/apis/rbac/v1/evaluation_helpers.go, k8s.io/component-help
 pkg/registry/rbac/validation/policy_compact.go.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ Source: k8s.io/apiserver/pkg/endpoints/filters/authorization.go, kubernetes/pkg/
 KEP-4601.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

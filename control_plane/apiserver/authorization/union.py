@@ -5,8 +5,6 @@
 Source: k8s.io/apiserver/pkg/authorization/{union,authorizerfactory,metrics}.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

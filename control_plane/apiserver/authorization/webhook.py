@@ -6,8 +6,6 @@ immediately.
 Source: k8s.io/apiserver/plugin/pkg/authorizer/webhook/webhook.go.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any, Literal, Protocol

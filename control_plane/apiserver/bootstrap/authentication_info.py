@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/controlplane/controller/clusterauthenticationtrust.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ true, or if it is absent and the object was never edited.
 Source: kubernetes/pkg/registry/flowcontrol/{rest,ensurer}.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

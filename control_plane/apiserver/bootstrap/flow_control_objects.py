@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/apis/flowcontrol/bootstrap/default.go.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.api.meta import Object

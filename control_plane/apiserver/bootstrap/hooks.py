@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/hooks.go; the names are those of kubernetes/pkg/controlplane.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
@@ -41,7 +39,7 @@ INITIAL_RETRY_SECONDS = 0.2
 MAX_RETRY_SECONDS = 5.0
 NAMESPACES_INTERVAL = 60.0
 
-Step = Callable[[], Coroutine[Any, Any, None]]
+type Step = Callable[[], Coroutine[Any, Any, None]]
 
 
 class BootstrapOptions(msgspec.Struct, frozen=True, kw_only=True):

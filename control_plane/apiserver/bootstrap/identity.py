@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/controlplane/{instance.go, controller/apiserverleasegc}, KEP-1965.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import logging

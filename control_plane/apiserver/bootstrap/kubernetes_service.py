@@ -7,8 +7,6 @@ lease, until it sees another one.
 Source: kubernetes/pkg/controlplane/controller/kubernetesservice, reconcilers/lease.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

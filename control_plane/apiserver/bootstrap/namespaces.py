@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controlplane/controller/systemnamespaces.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.apiserver.bootstrap import writer

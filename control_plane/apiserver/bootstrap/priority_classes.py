@@ -3,8 +3,6 @@
 Source: kubernetes pkg/registry/scheduling/rest/storage_scheduling.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.apiserver.bootstrap import writer

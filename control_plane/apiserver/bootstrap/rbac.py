@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/registry/rbac/rest/storage_rbac.go, k8s.io/component-helpers/auth/rbac/reconciliation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -5,8 +5,6 @@ Any ClusterRole change reconciles all of them. Every API server does this and on
 Source: kubernetes/pkg/controller/clusterroleaggregation (a controller there).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

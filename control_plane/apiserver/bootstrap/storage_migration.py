@@ -6,8 +6,6 @@ already up to date. Only the server whose identity Lease sorts first is active.
 Source: kubernetes/pkg/controller/storageversionmigrator, KEP-4192.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from datetime import timedelta

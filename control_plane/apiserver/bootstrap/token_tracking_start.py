@@ -5,8 +5,6 @@ The token cleaner needs it, because a missing last-used label says nothing about
 Source: kubernetes/pkg/controlplane/controller/legacytokentracking/controller.go, KEP-2800.
 """
 
-from __future__ import annotations
-
 import logging
 from datetime import date
 

@@ -5,8 +5,6 @@ The writes are idempotent, because several API servers can start at once.
 Source: the loopback client in kubernetes/pkg/controlplane.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator

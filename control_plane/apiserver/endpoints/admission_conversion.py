@@ -6,8 +6,6 @@ the versions of a custom resource. Implements ``admission.matching.Versions``.
 Source: k8s.io/apimachinery/pkg/runtime/mapper.go (EquivalentResourceRegistry).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import codec, conversion, scheme
@@ -18,7 +16,7 @@ from control_plane.apiserver.admission.matching import MatchedResource
 from control_plane.apiserver.registry.catalog import Catalog, ServedResource
 from control_plane.apiserver.registry.interface import Registry
 
-Key = tuple[str, str, str, str]
+type Key = tuple[str, str, str, str]
 
 
 class Versions:

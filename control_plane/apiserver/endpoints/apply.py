@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/patch.go (applyPatcher).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -113,7 +111,7 @@ def _decode_json(data: bytes) -> tuple[Object, list[str]]:
     nesting.check(data)
     try:
         config = _decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         data = jsontext.repair_unicode(data)
         try:
             config = _decode(data)

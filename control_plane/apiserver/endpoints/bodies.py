@@ -1,9 +1,7 @@
 """Reads the body of a write, marks the request as paced or heavy, and applies the nesting limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, NamedTuple, ParamSpec, TypeVar
+from typing import Final, NamedTuple
 
 from control_plane.api import codec, limits, nesting
 from control_plane.api.meta import Object
@@ -11,9 +9,6 @@ from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import managed_fields
 from control_plane.apiserver.request import RequestContext
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Size(NamedTuple):
@@ -106,7 +101,7 @@ async def mark_heavy_if_yaml_aliases(context: RequestContext, data: bytes) -> No
         await offloading.admit_large_body(context.user.name, limits.YAML_ALIAS_BYTES)
 
 
-async def decode(
+async def decode[**P, T](
     context: RequestContext, target: Target, function: Callable[P, T], *arguments: P.args, **kwargs: P.kwargs
 ) -> T:
     """Calls a decoder. A body may exceed the nesting limits if the stored object does, so that an object

@@ -13,8 +13,8 @@ from typing import Final, Literal
 from control_plane.api import codec, meta, scheme
 from control_plane.apiserver.registry.catalog import Catalog
 
-AggregatedVersion = Literal["v2", "v2beta1"]
-Prefix = Literal["/api", "/apis"]
+type AggregatedVersion = Literal["v2", "v2beta1"]
+type Prefix = Literal["/api", "/apis"]
 
 AGGREGATED_GROUP: Final = "apidiscovery.k8s.io"
 

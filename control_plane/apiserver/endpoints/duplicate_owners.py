@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/{create,rest}.go (dedupOwnerReferencesAndAddWarning).
 """
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 
 _WARNING = (

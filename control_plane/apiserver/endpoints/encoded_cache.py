@@ -1,7 +1,5 @@
 """Caches what is derived from the JSON of stored objects, such as their protobuf messages."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -15,9 +13,9 @@ PERIOD: Final = 150.0
 #: Bytes that an item takes in addition to its value.
 _ENTRY_OVERHEAD_BYTES: Final = 200
 
-Convert = Callable[[bytes], bytes]
+type Convert = Callable[[bytes], bytes]
 #: The source and the result, by conversion and storage key.
-_Items = dict[tuple[Convert, str], tuple[bytes, bytes]]
+type _Items = dict[tuple[Convert, str], tuple[bytes, bytes]]
 
 
 class EncodedCache:

@@ -1,7 +1,5 @@
 """Authorization checks that some requests need in addition to their own verb."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors

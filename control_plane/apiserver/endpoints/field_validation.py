@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers (create.go, update.go, delete.go).
 """
 
-from __future__ import annotations
-
 from control_plane.api import codec, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.request import RequestContext

@@ -1,7 +1,5 @@
 """/healthz, /livez and /readyz with their checks. Source: k8s.io/apiserver/pkg/server/healthz."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -13,7 +11,7 @@ from control_plane.apiserver.endpoints import options
 log = logging.getLogger(__name__)
 
 #: Raises when unhealthy.
-Check = Callable[[], Awaitable[None]]
+type Check = Callable[[], Awaitable[None]]
 ENDPOINTS = ("healthz", "livez", "readyz")
 _CHECK_TIMEOUT = 10.0
 

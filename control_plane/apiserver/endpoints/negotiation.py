@@ -7,8 +7,6 @@ unsupported choice falls through to the client's next one.
 Source: k8s.io/apiserver/pkg/endpoints/handlers/negotiation, handlers/rest.go (AllowsMediaTypeTransform).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

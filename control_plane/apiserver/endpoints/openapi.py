@@ -11,7 +11,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -19,8 +19,6 @@ from control_plane.api import codec, meta, schema, scheme
 from control_plane.apiserver import descriptions, gzip_codec
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
 from control_plane.apiserver.registry.catalog import Catalog
-
-T = TypeVar("T")
 
 V2_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"
 #: The type that kubectl requests is not a valid media type, so the response uses this one.
@@ -66,7 +64,7 @@ class Documents:
         # A thread that is still building a document stores it in the discarded dict.
         self._document_cache = {}
 
-    def _get_or_build(self, key: str, build: Callable[[], T]) -> T:
+    def _get_or_build[T](self, key: str, build: Callable[[], T]) -> T:
         entries = self._document_cache
         if key not in entries:
             entries[key] = build()

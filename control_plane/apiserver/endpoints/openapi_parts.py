@@ -4,8 +4,6 @@ Every CRD change rebuilds the document, which would take seconds with hundreds o
 therefore kept compressed until that CRD changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Literal, Protocol
 
@@ -13,7 +11,7 @@ from control_plane.api import codec, meta
 from control_plane.apiserver import gzip_codec
 from control_plane.apiserver.endpoints import openapi_protobuf
 
-Section = Literal["paths", "definitions"]
+type Section = Literal["paths", "definitions"]
 
 
 class DocumentEncoding(Protocol):

@@ -14,8 +14,8 @@ from typing import Any, Final
 from control_plane.api import codec
 
 #: Writes a value under a field number.
-Writer = Callable[[int, Any], bytes]
-Table = Mapping[str, tuple[int, Writer]]
+type Writer = Callable[[int, Any], bytes]
+type Table = Mapping[str, tuple[int, Writer]]
 
 _VARINT: Final = 0
 _DOUBLE: Final = 1

@@ -7,8 +7,6 @@ Source: kubernetes/apiextensions-apiserver pkg/controller/openapi/v2/conversion.
 builder (buildKubeNative).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/apis/meta/v1 (types.go, validation), k8s.io/apiserver/pkg/endpoints/handlers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec
@@ -16,7 +14,7 @@ from control_plane.apiserver.registry import deletion, managed_entries
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, WatchOptions
 from control_plane.apiserver.request import MASTERS_GROUP, RequestContext
 
-Query = Mapping[str, list[str]]
+type Query = Mapping[str, list[str]]
 
 DELETE_OPTIONS = GroupVersionKind("", "v1", "DeleteOptions")
 

@@ -4,8 +4,6 @@ optimistic loop.
 Source: k8s.io/apiserver/pkg/endpoints/handlers/patch.go.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Awaitable, Callable
@@ -32,8 +30,8 @@ _DECODE_ERROR_PREFIX = re.compile(r"\S+ in version \"[^\"]*\" cannot be handled 
 _SHALLOW_DEPTH = limits.NESTING_DEPTH // 2
 
 #: Maps the current object to the patched one.
-Patch = Callable[[Object], Any]
-Transform = Callable[[Object | None], Awaitable[Object]]
+type Patch = Callable[[Object], Any]
+type Transform = Callable[[Object | None], Awaitable[Object]]
 
 
 def accepted_patch_types(target: Target) -> tuple[str, ...]:

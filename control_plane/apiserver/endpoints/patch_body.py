@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/json (UnmarshalStrict), k8s.io/apiserver/pkg/endpoints/handlers/patch.go (applyJSPatch).
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

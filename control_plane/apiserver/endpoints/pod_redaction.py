@@ -4,8 +4,6 @@ RBAC cannot grant a part of an object, and root on a worker has these services' 
 has only the fields listed here, so it has no ``env``, arguments, volumes or annotations that repeat them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

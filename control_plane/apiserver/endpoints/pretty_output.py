@@ -4,8 +4,6 @@ Indentation grows with depth, so a small but deep object can become very large. 
 compact JSON instead, which is valid in both formats.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """GET of one object and of a list. Source: k8s.io/apiserver/pkg/endpoints/handlers/get.go."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -99,7 +97,7 @@ async def send_list(
 
 async def _render_list_chunks(
     layout: representations.ListLayout, entries: Sequence[Entry], user: str
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """The list, converted in time slices. Groups that are expensive to convert go to a worker."""
     if not entries:
         yield layout.render_empty()

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/response.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import cached_property
@@ -20,7 +18,7 @@ from control_plane.apiserver.registry.catalog import Columns
 from control_plane.apiserver.storage.interface import Entry, Event
 
 #: A watch event in parts, so that the stored bytes in it are copied only into the write itself.
-Frame = tuple[bytes, ...]
+type Frame = tuple[bytes, ...]
 _EVENT_PREFIXES = {
     kind: b'{"type":"%s","object":' % kind.encode()
     for kind in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")

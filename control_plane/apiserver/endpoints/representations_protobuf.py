@@ -6,8 +6,6 @@ watchers.
 Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, k8s.io/apiserver/pkg/endpoints/handlers/watch.go.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import cached_property

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import limits
 from control_plane.apiserver import gzip_codec, http
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator, Iterable
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/routes, pkg/endpoints/discovery.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
@@ -28,9 +26,9 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.component_base import zpages
 
 #: Returns a document's content type and body.
-Document = Callable[[], Awaitable[tuple[str, bytes]]]
+type Document = Callable[[], Awaitable[tuple[str, bytes]]]
 #: Handles paths under ``/debug/``.
-Debug = Callable[[http.Request, options.Query], Awaitable[http.Response | None]]
+type Debug = Callable[[http.Request, options.Query], Awaitable[http.Response | None]]
 _READ_METHODS = ("GET", "HEAD")
 #: Token verifiers may cache these for an hour.
 _OPENID = ("/.well-known/openid-configuration", "/openid/v1/jwks")

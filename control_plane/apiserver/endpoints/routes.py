@@ -7,8 +7,6 @@ resource has no route below a namespace, where a RoleBinding would authorize it.
 Source: k8s.io/apiserver/pkg/endpoints/installer.go, kubernetes/pkg/registry/core/pod/rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 
 import msgspec
@@ -29,7 +27,7 @@ from control_plane.apiserver.request import (
 )
 
 #: A path template, an HTTP method, and the verb that a request for them is authorized with.
-Pattern = tuple[str, str, str]
+type Pattern = tuple[str, str, str]
 
 _METHODS = {
     "get": "GET",

@@ -1,7 +1,5 @@
 """The per-resource context that the verb handlers share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

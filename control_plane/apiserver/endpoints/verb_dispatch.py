@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/endpoints/installer.go, k8s.io/apiextensions-apiser
 (customresource_handler.go).
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

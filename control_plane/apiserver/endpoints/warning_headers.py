@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.apiserver import http

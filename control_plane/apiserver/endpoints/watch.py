@@ -7,8 +7,6 @@ backlog.
 Source: k8s.io/apiserver/pkg/endpoints/handlers/watch.go, pkg/storage/cacher.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/metrics (WatchEvents), pkg/storage/cacher/metrics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from prometheus_client import Counter

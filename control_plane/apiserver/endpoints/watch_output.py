@@ -5,8 +5,6 @@ Both drop a client that does not read: it would hold its backlog in memory.
 Source: k8s.io/apiserver/pkg/endpoints/handlers/watch.go (HandleHTTP, HandleWS).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -6,8 +6,6 @@ admission and stores it.
 Source: k8s.io/apiserver/pkg/endpoints/handlers (create.go, update.go, delete.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 

@@ -4,8 +4,6 @@ Passing an event for each value to libyaml is slow. The structure and all scalar
 are written here, and libyaml only writes the strings that need folding or escapes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/filters/metrics.go.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from control_plane.lib.metrics.histogram import Histogram, HistogramFamily, exponential_buckets

@@ -7,8 +7,6 @@ once.
 Source: k8s.io/apiserver/pkg/server/config.go (DefaultBuildHandlerChain).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

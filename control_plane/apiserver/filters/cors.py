@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/filters/cors.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The per-request state that the filters share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 

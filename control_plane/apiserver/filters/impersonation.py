@@ -7,8 +7,6 @@ allowed wins, and otherwise the first denial is reported.
 Source: k8s.io/apiserver/pkg/endpoints/filters/impersonation, KEP-5284.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -48,7 +46,7 @@ _ASSOCIATED_KEYS = "authentication.kubernetes.io/associated-node-keys"
 _WILDCARD_CHECK_THRESHOLD = 4
 
 #: Whether a mode applies to the impersonated user and the requester.
-_Filter = Callable[[UserInfo, UserInfo], bool]
+type _Filter = Callable[[UserInfo, UserInfo], bool]
 
 
 class Impersonate:

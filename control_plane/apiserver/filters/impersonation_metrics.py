@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/filters/impersonation/metrics.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 from prometheus_client import Counter, Histogram

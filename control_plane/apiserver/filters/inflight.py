@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/filters/maxinflight.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.apiserver import http

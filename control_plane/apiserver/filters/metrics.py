@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -40,7 +38,7 @@ _VERB_LABELS = {
 _KEY_LABELS = ("verb", "group", "version", "resource", "subresource", "scope")
 
 #: verb, group, version, resource, subresource, scope
-Key = tuple[str, str, str, str, str, str]
+type Key = tuple[str, str, str, str, str, str]
 
 
 class _Series:

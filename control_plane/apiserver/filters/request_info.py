@@ -6,8 +6,6 @@ use the result. It must equal upstream's, because aggregated API servers parse t
 Source: k8s.io/apiserver/pkg/endpoints/request/requestinfo.go.
 """
 
-from __future__ import annotations
-
 from urllib.parse import unquote_plus
 
 from control_plane.api import errors, go_numbers, selectors

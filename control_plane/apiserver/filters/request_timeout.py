@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/filters/request_deadline.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.lib import duration
 

@@ -7,8 +7,6 @@ can therefore exceed the limit, by less than a factor of two, until borrowed sea
 The counters are in shared memory. Each has one writer, so there are no locks.
 """
 
-from __future__ import annotations
-
 import mmap
 import zlib
 from typing import Final

@@ -7,8 +7,6 @@ Source: k8s.io/apiserver/pkg/endpoints/filters/traces.go, pkg/server/options/tra
 k8s.io/component-base/tracing, KEP-647.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

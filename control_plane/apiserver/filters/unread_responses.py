@@ -1,7 +1,5 @@
 """Holds back the requests of a user who has not read earlier responses, before they take a seat."""
 
-from __future__ import annotations
-
 from control_plane.apiserver.filters.exchange import Exchange
 from control_plane.lib.http.core.unsent_output import UNNAMED
 

@@ -1,7 +1,5 @@
 """The parts of the shared HTTP server core (``lib.http.core``) that the API server's handlers use."""
 
-from __future__ import annotations
-
 from control_plane.lib.http.core.connection import HttpConnection
 from control_plane.lib.http.core.messages import (
     HEADER_LIMIT,

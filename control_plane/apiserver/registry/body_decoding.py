@@ -1,7 +1,5 @@
 """Decodes request bodies of built-in kinds according to their schemas."""
 
-from __future__ import annotations
-
 from control_plane.api import codec, conversion, protobuf, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured_schema

@@ -9,8 +9,6 @@ customresource_discovery_controller.go), kubernetes/kubernetes pkg/controlplane/
 (priorities).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -22,7 +20,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.interface import Registry
 from control_plane.apiserver.registry.version_order import version_priority
 
-Key = tuple[str, str, str, str]
+type Key = tuple[str, str, str, str]
 
 
 class Columns(msgspec.Struct, frozen=True):

@@ -7,8 +7,6 @@ Source: kubernetes/kubernetes pkg/registry/resource (resourceclaim/strategy.go, 
 KEP-4817.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -6,8 +6,6 @@ Source: kubernetes/kubernetes pkg/registry/core/componentstatus, pkg/registry/co
 (componentStatusStorage).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
@@ -31,7 +29,7 @@ _TIMEOUT = 5.0
 _MAX_RESPONSE_BYTES = 64 * 1024
 
 #: Returns whether a component is healthy, and its message.
-Probe = Callable[[], Awaitable[tuple[bool, str]]]
+type Probe = Callable[[], Awaitable[tuple[bool, str]]]
 
 
 def _insecure_tls_context() -> ssl.SSLContext:

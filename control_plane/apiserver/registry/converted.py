@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/registry/events (events are one storage under 
 pkg/apis/autoscaling.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 

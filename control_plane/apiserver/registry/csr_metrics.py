@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/certificates/certificates/storage/metrics.go.
 """
 
-from __future__ import annotations
-
 import base64
 
 from cryptography import x509

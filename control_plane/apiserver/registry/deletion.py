@@ -6,8 +6,6 @@ Source: k8s.io/apiserver/pkg/registry/rest/delete.go (BeforeDelete), generic/reg
 (deletionFinalizersForGarbageCollection, markAsDeleting).
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import msgspec

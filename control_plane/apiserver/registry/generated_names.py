@@ -3,25 +3,22 @@
 Source: k8s.io/apiserver/pkg/storage/names/generate.go.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from control_plane.api import errors, meta
 
 _ALPHABET: Final = "bcdfghjklmnpqrstvwxz2456789"
 _MAX_BASE: Final = 58
 _ATTEMPTS: Final = 8
-_Result = TypeVar("_Result")
 
 
 def generate_name(base: str) -> str:
     return base[:_MAX_BASE] + "".join(random.choices(_ALPHABET, k=5))
 
 
-async def create(metadata: meta.Object, write: Callable[[], Awaitable[_Result]]) -> _Result:
+async def create[Result](metadata: meta.Object, write: Callable[[], Awaitable[Result]]) -> Result:
     """Sets a generated name in ``metadata`` and calls ``write``, again with another name after a conflict."""
     name_prefix = metadata["generateName"]
     for attempt in range(_ATTEMPTS):

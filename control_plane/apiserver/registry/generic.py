@@ -6,8 +6,6 @@ IP allocation. Objects are in the storage version, and ``converted`` serves the 
 Source: k8s.io/apiserver/pkg/registry/generic/registry/store.go, pkg/registry/rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import contextlib
@@ -55,7 +53,7 @@ _RESOURCE_VERSION_ON_CREATE = "resourceVersion should not be set on objects to b
 _RESERVATION_LOST = "the quota was recalculated before the object was stored; please try again"
 
 #: Called once with whether the write happened.
-Finish = Callable[[bool], Awaitable[None]]
+type Finish = Callable[[bool], Awaitable[None]]
 
 #: After these, the object may be stored. Its cluster IPs and node ports are left to the repair loop.
 _UNKNOWN_OUTCOME = (BackendUnavailable, asyncio.CancelledError)

@@ -8,8 +8,6 @@ the newest object.
 Source: k8s.io/apiserver/pkg/registry (rest, generic/registry/store.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
@@ -22,11 +20,11 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry, Page, Watch
 
 #: An entry's bytes go to the wire as they are; an Object (virtual resources, dry run) is encoded.
-Reply = Entry | Object
+type Reply = Entry | Object
 #: Old object (None: does not exist, server-side apply or PUT-create) → the new one. Raises StatusError.
-UpdateTransform = Callable[[Object | None], Awaitable[Object]]
+type UpdateTransform = Callable[[Object | None], Awaitable[Object]]
 #: Validating admission: (new object, old object). Raises StatusError.
-Validating = Callable[[Object | None, Object | None], Awaitable[None]]
+type Validating = Callable[[Object | None, Object | None], Awaitable[None]]
 
 
 class ListOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,8 +6,6 @@ Source: k8s.io/apimachinery/pkg/util/managedfields/internal/{managedfields,capma
 pkg/apis/meta/v1/validation, k8s.io/apiserver/pkg/endpoints/handlers/fieldmanager/{admission,equality}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from typing import Any, Final, NamedTuple
 

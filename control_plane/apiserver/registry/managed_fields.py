@@ -7,8 +7,6 @@ Source: k8s.io/apimachinery/pkg/util/managedfields/internal (all of it),
 k8s.io/apiserver/pkg/endpoints/handlers/fieldmanager.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Hashable
 from functools import cached_property
@@ -186,7 +184,7 @@ class FieldManager:
                     return managed_fields, managed_entries.encode(managed_fields)
         try:
             return managed_entries.decode(live_entries, trusted=True), live_entries
-        except (managed_entries.InvalidManagedFields, AttributeError):
+        except managed_entries.InvalidManagedFields, AttributeError:
             return managed_entries.ManagedFields({}, {}, {}), []
 
     # -- apply
@@ -304,7 +302,7 @@ class FieldManager:
             return fieldset.EMPTY
         try:
             last_applied = msgspec.json.decode(text)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return fieldset.EMPTY
         problems: list[str] = []
         self._merge_type.check(last_applied, "", problems)

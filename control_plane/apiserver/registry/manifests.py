@@ -1,7 +1,5 @@
 """Defaults and validates objects from static manifests as if they were being created."""
 
-from __future__ import annotations
-
 from control_plane.api import codec, errors, meta, scheme
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import strategies

@@ -4,8 +4,6 @@ Pods from one template differ only in the random name of their token volume. Enc
 much as validating it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/registry/generic/registry/store.go, pkg/storage/cacher.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Callable, Sequence
 

@@ -3,8 +3,6 @@
 The only place where strategies, subresources and the services' allocators meet.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable, Mapping
@@ -43,7 +41,7 @@ REPAIR_SECONDS = 180.0
 #: Jitter keeps the API servers from repairing at the same time.
 REPAIR_JITTER = 0.2
 
-Key = tuple[str, str, str, str]
+type Key = tuple[str, str, str, str]
 
 
 class RegistryOptions(msgspec.Struct, kw_only=True):

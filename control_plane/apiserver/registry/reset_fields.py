@@ -4,8 +4,6 @@ Source: GetResetFields and GetResetFieldsFilter of the strategies in kubernetes/
 apiextensions-apiserver pkg/registry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -14,7 +12,7 @@ from control_plane.api import scheme
 from control_plane.api.structured import fieldset
 from control_plane.api.structured.fieldset import LEAF, FieldSet
 
-Filter = Callable[[FieldSet], FieldSet]
+type Filter = Callable[[FieldSet], FieldSet]
 
 _ANY: Final = "*"
 _STATUS: Final[FieldSet] = {"f:status": LEAF}

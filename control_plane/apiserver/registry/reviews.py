@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/authentication, pkg/registry/authorization.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final

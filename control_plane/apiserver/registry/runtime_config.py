@@ -6,8 +6,6 @@ The most specific setting wins: ``group/version/resource`` over ``group/version`
 Source: k8s.io/apiserver/pkg/server/{options/api_enablement.go, resourceconfig/helpers.go}.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from control_plane.api import scheme

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/util/managedfields/scalehandler.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from typing import Final
 
@@ -20,7 +18,7 @@ _REPLICAS: Final[Path] = ("f:spec", "f:replicas")
 _SCALE_FIELDS: Final[FieldSet] = fieldset.from_path(_REPLICAS)
 
 #: Where each version of an object keeps its replicas; None for one without scale.
-Paths = Mapping[str, Path | None]
+type Paths = Mapping[str, Path | None]
 
 
 def replicas_path(json_path: str) -> Path:

@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/storage (continue.go, selection_predicate.go), apim
 pkg/apis/meta/internalversion/validation, KEP-365 (chunked lists), KEP-3157 (watch-list).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

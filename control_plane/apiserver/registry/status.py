@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/*/*/strategy.go (the status strategies).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.generic import GenericRegistry, Lifecycle, copy_old_field

@@ -8,8 +8,6 @@ functions change nothing.
 Source: k8s.io/apiserver/pkg/registry/rest (create.go, update.go, delete.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import Literal
@@ -21,22 +19,22 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.request import RequestContext
 
-Default = Callable[[Object], None]
-PrepareCreate = Callable[[RequestContext, Object], None]
+type Default = Callable[[Object], None]
+type PrepareCreate = Callable[[RequestContext, Object], None]
 #: (context, new, old)
-PrepareUpdate = Callable[[RequestContext, Object, Object], None]
-Validate = Callable[[Object], list[FieldError]]
+type PrepareUpdate = Callable[[RequestContext, Object, Object], None]
+type Validate = Callable[[Object], list[FieldError]]
 #: (new, old)
-ValidateUpdate = Callable[[Object, Object], list[FieldError]]
-CheckName = Callable[[str, bool], list[str]]
-Fields = Callable[[Object], dict[str, str]]
+type ValidateUpdate = Callable[[Object, Object], list[FieldError]]
+type CheckName = Callable[[str, bool], list[str]]
+type Fields = Callable[[Object], dict[str, str]]
 #: Takes the object and the requested grace period, if any, and returns the seconds to wait.
-GracePeriod = Callable[[Object, int | None], int]
+type GracePeriod = Callable[[Object, int | None], int]
 #: Validation that depends on the request, such as its API group. Takes (context, new, old or None).
-ValidateRequest = Callable[[RequestContext, Object, Object | None], list[FieldError]]
+type ValidateRequest = Callable[[RequestContext, Object, Object | None], list[FieldError]]
 #: (new object, old object or None) → texts for ``Warning`` headers.
-Warnings = Callable[[Object, Object | None], list[str]]
-Policy = Literal["Background", "Orphan", "Unsupported"]
+type Warnings = Callable[[Object, Object | None], list[str]]
+type Policy = Literal["Background", "Orphan", "Unsupported"]
 
 
 def no_defaults(obj: Object) -> None:
@@ -118,4 +116,4 @@ def unsupported_field_error(strategy: Strategy, names: list[str]) -> str:
     return ""
 
 
-Now = Callable[[], datetime]
+type Now = Callable[[], datetime]

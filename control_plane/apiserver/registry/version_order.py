@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/version/helpers.go (CompareKubeAwareVersionStrings).
 """
 
-from __future__ import annotations
-
 import re
 
 _VERSION = re.compile(r"v([1-9][0-9]*)(?:(alpha|beta)([1-9][0-9]*))?")

@@ -1,7 +1,5 @@
 """The part of the generic registry that validates what is written."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Callable
 

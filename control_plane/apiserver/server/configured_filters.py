@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/config.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Mapping
@@ -30,7 +28,7 @@ if TYPE_CHECKING:
     from control_plane.apiserver.filters.fault_injection.stage import FaultInjector
     from control_plane.apiserver.filters.tracing import Tracing
 
-Check = Callable[[], Awaitable[None]]
+type Check = Callable[[], Awaitable[None]]
 
 
 class ConfiguredFilters:

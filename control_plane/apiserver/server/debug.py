@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.go}, net/http/pprof.
 """
 
-from __future__ import annotations
-
 from control_plane.apiserver import http
 from control_plane.apiserver.endpoints import options
 from control_plane.apiserver.filters.flowcontrol import dump

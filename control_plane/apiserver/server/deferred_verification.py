@@ -12,8 +12,6 @@ A self-test runs an in-memory handshake with an untrusted certificate. If that o
 Source: SSL_CTX_set_cert_verify_callback(3), Modules/_ssl.c (PySSLContext).
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import logging

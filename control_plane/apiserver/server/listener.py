@@ -1,7 +1,5 @@
 """Binds the API server's port."""
 
-from __future__ import annotations
-
 import socket
 
 from control_plane.component_base.flags import UsageError

@@ -3,8 +3,6 @@
 Source: kubernetes/cmd/kube-apiserver/app/options, k8s.io/apiserver/pkg/server/options.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

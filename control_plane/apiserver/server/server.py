@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/genericapiserver.go (shutdown order).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -42,7 +40,7 @@ FINAL_GRACE_SECONDS = 5.0
 _RETRY_AFTER = (("Retry-After", "5"), ("X-Content-Type-Options", "nosniff"))
 _ALWAYS_SERVED = ("/metrics", "/readyz", "/livez", "/healthz")
 
-Handler = Callable[[http.Request], Awaitable[http.Response | None]]
+type Handler = Callable[[http.Request], Awaitable[http.Response | None]]
 
 
 class HttpServer(ServerCore):

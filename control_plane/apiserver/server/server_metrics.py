@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/storage/etcd3/metrics, pkg/endpoints/metrics,
 k8s.io/component-base/metrics/{options.go, prometheus/slis}.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Mapping, Sequence

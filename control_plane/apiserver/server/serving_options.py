@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/options/{serving.go, server_run_options.go}.
 """
 
-from __future__ import annotations
-
 from control_plane.component_base.flags import UsageError, Values
 
 

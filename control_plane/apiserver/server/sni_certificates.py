@@ -4,15 +4,12 @@ Source: k8s.io/apiserver/pkg/server/options/{serving.go, serving_with_loopback.g
 pkg/server/dynamiccertificates/named_certificates.go, k8s.io/client-go/util/cert (GenerateSelfSignedCertKey).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 from cryptography import x509
@@ -26,7 +23,6 @@ from control_plane.lib.files import atomic_write
 
 _ALTERNATE_NAMES = ("kubernetes.default.svc", "kubernetes.default", "kubernetes", "localhost")
 _PEM = serialization.Encoding.PEM
-T = TypeVar("T")
 
 
 class NamedCertificate(msgspec.Struct, frozen=True):
@@ -64,7 +60,7 @@ def certificate_names(path: str) -> tuple[str, ...]:
     return (str(common_names[0].value).lower(),) if common_names else ()
 
 
-class ServerNameIndex(Generic[T]):
+class ServerNameIndex[T]:
     """Finds by server name: exact names before wildcards, given names before those of certificates."""
 
     def __init__(self) -> None:

@@ -1,7 +1,5 @@
 """Translates command-line flags into the options for authentication, authorization, storage and TLS."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from control_plane.apiserver.authentication import factory as authentication

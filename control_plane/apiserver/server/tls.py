@@ -7,8 +7,6 @@ deferred_verification.py).
 Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go, RFC 8446.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

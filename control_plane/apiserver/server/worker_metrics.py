@@ -4,8 +4,6 @@ A scrape reaches one worker, which queries the others over Unix sockets in a pri
 counters would jump between scrapes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import operator
@@ -21,8 +19,8 @@ from control_plane.api import errors
 from control_plane.apiserver import offloading
 from control_plane.lib.metrics.histogram import HistogramFamily, Series
 
-Collect = Callable[[], Iterable[Metric]]
-Join = Callable[[float, float], float]
+type Collect = Callable[[], Iterable[Metric]]
+type Join = Callable[[float, float], float]
 
 #: The timeout in seconds for other workers. A partial result would be wrong.
 _WORKER_TIMEOUT = 5.0

@@ -7,8 +7,6 @@ kills another one whose event loop is frozen, and systemd's watchdog does the sa
 Source: socket(7), SO_REUSEPORT.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -9,8 +9,6 @@ All methods are synchronous and leave the cache consistent. The history is compl
 Source: k8s.io/apiserver/pkg/storage/cacher (watch_cache.go).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Mapping

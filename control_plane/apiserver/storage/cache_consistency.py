@@ -6,8 +6,6 @@ server reconnects, only a comparison shows it. It compares keys and their revisi
 Source: k8s.io/apiserver/pkg/storage/cacher (the DetectCacheInconsistency feature gate).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

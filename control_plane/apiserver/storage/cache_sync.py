@@ -10,8 +10,6 @@ receive the differences, and watches end with 410. ``cache_consistency`` finds w
 Applying a change, notifying subscribers and watches, and advancing the gate form one synchronous step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -41,7 +39,7 @@ from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
 
-Subscriber = Callable[[Event], None]
+type Subscriber = Callable[[Event], None]
 
 _REBUILDING = "the watch cache is being rebuilt"
 _PAGE_RETRIES = 3

@@ -6,8 +6,6 @@ compare-and-swap compacts, and the others record the current revision for the ne
 Source: k8s.io/apiserver/pkg/storage/etcd3/compact.go.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.apiserver.storage.interface import (
@@ -58,7 +56,7 @@ class Compactor:
             else:
                 self._last_key_revision = await self._backend.create(KEY, b"0")
                 target = 0
-        except (RevisionMismatch, KeyExists):
+        except RevisionMismatch, KeyExists:
             stored_marker, self._target_revision = await self._backend.get(KEY)
             self._last_key_revision = stored_marker.revision if stored_marker else 0
             return 0

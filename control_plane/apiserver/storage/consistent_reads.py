@@ -7,8 +7,6 @@ that the reader saw.
 Source: KEP-2340 (consistent reads from cache), the Raft dissertation, section 6.4 (read index).
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Awaitable, Callable

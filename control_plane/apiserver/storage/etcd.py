@@ -8,8 +8,6 @@ same bytes. A creation reads the history before it is sent again, since a deleti
 Source: etcd.io/docs/v3.5/learning/api, k8s.io/apiserver/pkg/storage/etcd3.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -7,8 +7,6 @@ again if etcd is still full.
 Source: etcd.io/docs/v3.5/op-guide/maintenance (space quota).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import Any, Final

@@ -5,8 +5,6 @@ does not go through Raft, so its duration shows the delay of one member alone. T
 majority responds quickly, which the API server on the congested machine itself never sees.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

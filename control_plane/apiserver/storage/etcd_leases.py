@@ -6,8 +6,6 @@ share it. Ten thousand Events an hour need about sixty leases.
 Source: k8s.io/apiserver/pkg/storage/etcd3/lease_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -10,8 +10,6 @@ broken connection. Reads serve as probes because etcd rejects gRPC pings that ar
 Source: etcd.io client design; gRPC keepalive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

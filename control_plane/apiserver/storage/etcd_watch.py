@@ -6,8 +6,6 @@ after the last delivered revision.
 Source: etcd.io/docs/v3.5/learning/api (Watch API).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -106,7 +104,7 @@ def _next_revision(expected_revision: int, batch: Sequence[BackendEvent]) -> int
     return expected_revision
 
 
-async def _stream_events(members: Members, start: int) -> AsyncGenerator[list[BackendEvent], None]:
+async def _stream_events(members: Members, start: int) -> AsyncGenerator[list[BackendEvent]]:
     create_request = pb.WatchCreateRequest(
         key=b"\0", range_end=b"\0", start_revision=start, progress_notify=True, fragment=True
     )

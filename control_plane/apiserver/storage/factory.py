@@ -3,8 +3,6 @@
 Backends are imported on demand, because each has its own dependencies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ Events are delivered exactly once, in revision order.
 Source: k8s.io/apiserver/pkg/storage (interfaces.go, cacher, etcd3), KEP-2340 (consistent reads from cache).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal, Protocol
 
@@ -19,7 +17,7 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.meta import Object
 
-EventType = Literal["ADDED", "MODIFIED", "DELETED"]
+type EventType = Literal["ADDED", "MODIFIED", "DELETED"]
 #: The most bytes in a page that a backend returns for a list with a limit, unless it has a single key.
 PAGE_BYTES = 16 << 20
 
@@ -44,7 +42,7 @@ class BackendEvent(msgspec.Struct, frozen=True, gc=False):
 
 
 #: A precondition of a write: another key is absent, or has not been written after this revision.
-Guard = tuple[str, int]
+type Guard = tuple[str, int]
 
 
 class GuardFailed(Exception):
@@ -240,14 +238,14 @@ class Page(msgspec.Struct, frozen=True):
     remaining: int | None = None
 
 
-Filter = Callable[[Entry], bool]
+type Filter = Callable[[Entry], bool]
 #: Gets a fresh dict of the current object (with resourceVersion; None where there is none) and its revision;
 #: returns the object to store, or raises. Called again after a lost race.
-Transform = Callable[[Object | None, int], Awaitable[Object]]
+type Transform = Callable[[Object | None, int], Awaitable[Object]]
 #: Raises StatusError when the deletion must not happen (preconditions, admission). Called again after a lost
 #: race.
-Validate = Callable[[Object, int], Awaitable[None]]
-Attributes = Callable[[Object], tuple[Mapping[str, str], Mapping[str, str]]]
+type Validate = Callable[[Object, int], Awaitable[None]]
+type Attributes = Callable[[Object], tuple[Mapping[str, str], Mapping[str, str]]]
 
 
 class PartialAttributes(msgspec.Struct, frozen=True):
@@ -265,9 +263,9 @@ class PartialAttributes(msgspec.Struct, frozen=True):
 
 
 #: Converts a stored object, which it may modify, to what readers see. None means unchanged.
-Normalize = Callable[[Object], Object | None]
+type Normalize = Callable[[Object], Object | None]
 #: Fills in an object's defaults, in place.
-Default = Callable[[Object], None]
+type Default = Callable[[Object], None]
 
 
 class WatchEnded(Exception):

@@ -4,8 +4,6 @@ Kubelets would stop all pods. The record that the datastore had data lives outsi
 which may be a disk that is not mounted. The installer reads these files, and `up --start-empty` deletes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

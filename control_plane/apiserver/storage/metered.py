@@ -5,13 +5,10 @@ Cached reads never reach it, and their revision queries are not measured.
 Source: k8s.io/apiserver/pkg/storage/etcd3/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -34,7 +31,6 @@ from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _BOUNDS = (
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
@@ -76,12 +72,12 @@ class MeteredBackend:
     def has_local_revision(self) -> bool:
         return self._backend.has_local_revision
 
-    async def _record_timed_call(self, operation: str, key: str, backend_call: Awaitable[T]) -> T:
+    async def _record_timed_call[T](self, operation: str, key: str, backend_call: Awaitable[T]) -> T:
         start_time = time.perf_counter()
         has_failed = False
         try:
             return await backend_call
-        except (KeyExists, RevisionMismatch, GuardFailed):
+        except KeyExists, RevisionMismatch, GuardFailed:
             # A failed comparison is not a backend error.
             raise
         except Exception:

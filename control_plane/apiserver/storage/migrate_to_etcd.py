@@ -4,8 +4,6 @@ The API server must be stopped and the etcd unused, because its existing data is
 unchanged, even if encrypted, and keep their expiry times.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import fcntl

@@ -5,8 +5,6 @@ page therefore asks for as many keys as would have filled ``_TARGET_BYTES`` at t
 size. Where values suddenly grow, the backend enforces ``PAGE_BYTES`` and returns fewer keys.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator
 

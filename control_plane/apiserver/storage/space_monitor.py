@@ -1,7 +1,5 @@
 """Monitors the datastore's space quota and tries to recover when it is full."""
 
-from __future__ import annotations
-
 import logging
 import random
 from typing import Final

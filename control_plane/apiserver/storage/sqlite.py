@@ -5,8 +5,6 @@ revisions. Watchers get the changes along with the acknowledgements. With ``sync
 does this itself, which is cheaper than a thread. A lock on ``<file>.lock`` keeps out other processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import logging
@@ -17,7 +15,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -39,8 +37,7 @@ from control_plane.lib import clock as clocks
 from control_plane.lib import tasks
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
-History = list[BackendEvent]
+type History = list[BackendEvent]
 
 _MAX_GROUP = 256
 _HISTORY_PAGE = 1000
@@ -229,7 +226,7 @@ class SQLiteBackend:
             events = self._commit_job_group(self._inline_table, group)
             self._deliver_results(group, events, self._inline_table.revision)
 
-    def _submit_job(self, operation: Callable[[sqlite_table.Table], T]) -> asyncio.Future[T]:
+    def _submit_job[T](self, operation: Callable[[sqlite_table.Table], T]) -> asyncio.Future[T]:
         if self._thread is None and self._inline_table is None:
             raise BackendUnavailable("the datastore is closed")
         future: asyncio.Future[T] = self._loop.create_future()
@@ -343,7 +340,7 @@ class SQLiteBackend:
             now = self._clock.now().timestamp()
             try:
                 self._next_expiry_time = await self._submit_job(lambda table: table.delete_expired(now))  # noqa: B023 - awaited in this turn
-            except (BackendUnavailable, StatusError):  # The writer has logged why, such as a full disk.
+            except BackendUnavailable, StatusError:  # The writer has logged why, such as a full disk.
                 self._next_expiry_time = now + 5
             await self._wait_for_next_expiry(now)
 

@@ -7,8 +7,6 @@ events, in order.
 Source: k3s-io/kine pkg/drivers (log structured table), sqlite.org/wal.html.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import sqlite3

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/storage/cacher (ready.go), which rejects requests while the cache is not ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ Reads come from the replica; writes go to the backend, one call each, and return
 Source: k8s.io/apiserver/pkg/storage/etcd3/store.go (GuaranteedUpdate, Delete), cacher/cacher.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -397,7 +395,7 @@ class CachedStore:
                 revision = await self._backend.update(
                     key, b"fence", item.revision, ttl=_FENCE_SECONDS, guards=[guard]
                 )
-        except (KeyExists, RevisionMismatch, GuardFailed):
+        except KeyExists, RevisionMismatch, GuardFailed:
             return False
         await self.wait_for_revision(revision)
         return True

@@ -10,8 +10,6 @@ kept empty values and wrote no newline, so their objects are normalized when rea
 Source: k8s.io/apiserver/pkg/storage/etcd3 (PrepareObjectForStorage), pkg/storage/value (prefix transformers).
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from typing import Any
@@ -104,7 +102,7 @@ def decode_partial(value: bytes, paths: tuple[str, ...]) -> Object | None:
             if isinstance(obj.get("kind"), str) and obj["metadata"].keys().isdisjoint(_NOT_STORED)
             else None
         )
-    except (msgspec.DecodeError, AttributeError):
+    except msgspec.DecodeError, AttributeError:
         return None
 
 

@@ -6,8 +6,6 @@ ends with 410, so that a slow reader cannot hold memory or delay others.
 Source: k8s.io/apiserver/pkg/storage/cacher (cache_watcher.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

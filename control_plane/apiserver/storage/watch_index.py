@@ -6,8 +6,6 @@ selectors, which are still applied, but never narrower.
 Source: k8s.io/apiserver/pkg/storage/cacher (indexedWatchers).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Literal
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/webhook/client.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import posixpath
@@ -217,7 +215,7 @@ def decode_object(data: bytes) -> Object:
     try:
         try:
             decoded_body: Any = msgspec.json.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             decoded_body = msgspec.json.decode(jsontext.repair_unicode(data))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise CallFailed(f"couldn't get version/kind; json parse error: {error}", code=500) from error

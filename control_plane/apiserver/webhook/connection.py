@@ -5,8 +5,6 @@ Unlike the components' pool, it follows a Service's changing address and retries
 Source: RFC 9112; pooling as Go's http.Transport.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections import deque

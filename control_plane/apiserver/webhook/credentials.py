@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/webhook/authentication.go, k8s.io/client-go/tools/clientcmd.
 """
 
-from __future__ import annotations
-
 import base64
 import ssl
 from pathlib import Path

@@ -4,8 +4,6 @@ Source: k8s.io/client-go/rest/request.go (transformResponse), k8s.io/apimachiner
 (NewGenericServerResponse), Go's net/http and crypto/x509.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
@@ -130,7 +128,7 @@ def from_error_response(code: int, body: bytes, retry_after: str) -> CallFailed:
     is_retryable = code in (429, 500, 504) or seconds is not None
     try:
         decoded_body = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         decoded_body = None
     if (
         isinstance(decoded_body, dict)

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/webhook/webhook.go (GenericWebhook, WithExponentialBackoff).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

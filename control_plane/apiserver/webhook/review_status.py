@@ -1,7 +1,5 @@
 """Reads the status from a webhook's response to a TokenReview, SubjectAccessReview or ImageReview."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 from control_plane.apiserver.webhook.error_messages import CallFailed
 

@@ -6,8 +6,6 @@ the addresses and labels up to date.
 Source: k8s.io/cloud-provider/controllers/node/node_controller.go.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.api import meta

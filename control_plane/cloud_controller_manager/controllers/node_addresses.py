@@ -3,8 +3,6 @@
 One sync handles all Services, because they compete for the same ports. Their statuses are the only state.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.api import load_balancer_annotations, meta

@@ -3,8 +3,6 @@
 Source: k8s.io/cloud-provider/controllers/nodelifecycle/node_lifecycle_controller.go.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.api import meta

@@ -3,8 +3,6 @@
 Source: k8s.io/cloud-provider/controllers/route/route_controller.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 

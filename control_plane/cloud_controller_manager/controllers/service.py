@@ -3,8 +3,6 @@
 Source: k8s.io/cloud-provider/controllers/service/controller.go; KEP-3458 (which nodes).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

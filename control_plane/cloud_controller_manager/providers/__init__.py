@@ -1,7 +1,5 @@
 """The cloud providers. Each is imported on demand, because it needs its own client library."""
 
-from __future__ import annotations
-
 import importlib
 
 from control_plane.cloud_controller_manager.interface import Cloud

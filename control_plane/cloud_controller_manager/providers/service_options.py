@@ -1,7 +1,5 @@
 """Parses the load balancer settings of a Service that are common to all clouds."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from typing import Literal
@@ -14,7 +12,7 @@ from control_plane.cloud_controller_manager.interface import CloudError
 
 _SOURCE_RANGES = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
-Protocol = Literal["TCP", "UDP"]
+type Protocol = Literal["TCP", "UDP"]
 _PROTOCOLS: Mapping[str, Protocol] = {"TCP": "TCP", "UDP": "UDP"}
 
 

@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/server/options (serving.go, authentication.go, auth
 k8s.io/component-base (config/options/leaderelectionconfig.go, metrics/options.go, compatibility/registry.go).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.component_base import zpages

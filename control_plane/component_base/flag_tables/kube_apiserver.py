@@ -4,8 +4,6 @@ Source: kubernetes/cmd/kube-apiserver/app/options, pkg/controlplane/apiserver/op
 k8s.io/apiserver/pkg/server/options.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.component_base.feature_gates import SWITCHABLE, Gates

@@ -1,7 +1,5 @@
 """The command line of kube-controller-manager. Source: cmd/kube-controller-manager/app/options."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.component_base.feature_gates import Gates

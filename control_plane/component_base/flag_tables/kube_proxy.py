@@ -1,7 +1,5 @@
 """The command line of kube-proxy. Source: cmd/kube-proxy/app/options.go."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.component_base.flag_tables import common

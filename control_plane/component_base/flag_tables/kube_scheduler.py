@@ -1,7 +1,5 @@
 """The command line of kube-scheduler. Source: cmd/kube-scheduler/app/options (options.go, deprecated.go)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.component_base.feature_gates import SWITCHABLE, Gates

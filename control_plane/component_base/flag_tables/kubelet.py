@@ -3,8 +3,6 @@
 Source: cmd/kubelet/app/options (options.go, globalflags_linux.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

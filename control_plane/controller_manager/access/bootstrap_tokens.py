@@ -5,8 +5,6 @@ A joining machine uses its token to verify that ``kube-public/cluster-info`` is 
 Source: k8s.io/kubernetes/pkg/controller/bootstrap (tokencleaner.go, bootstrapsigner.go, jws.go).
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

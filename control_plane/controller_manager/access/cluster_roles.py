@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/clusterroleaggregation.
 """
 
-from __future__ import annotations
-
 from control_plane.api import aggregated_roles, v1
 from control_plane.api.meta import name_of
 from control_plane.api.resources import CLUSTER_ROLES

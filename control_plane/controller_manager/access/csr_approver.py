@@ -10,8 +10,6 @@ Two kinds of requests are approved in addition to upstream's:
 Source: kubernetes pkg/controller/certificates/approver.
 """
 
-from __future__ import annotations
-
 import logging
 
 from cryptography import x509

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/certificates/cleaner.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import logging

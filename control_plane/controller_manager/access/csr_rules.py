@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/certificates (approver, signer, cleaner).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cryptography import x509

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/serviceaccount/legacy_serviceaccount_token_cleaner.go, KEP-2799.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from datetime import UTC, date, datetime, time, timedelta

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/certificates/cleaner/pcrcleaner.go.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/certificates/rootcacertpublisher.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import annotations_of, is_deleting, name_of, namespace_of, with_metadata

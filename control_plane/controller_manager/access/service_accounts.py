@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/serviceaccount/serviceaccounts_controller.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import is_deleting, name_of, namespace_of

@@ -6,8 +6,6 @@ node, such as one from another installer, may use the addresses that it reports 
 node or the API server.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

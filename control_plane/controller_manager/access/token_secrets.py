@@ -6,8 +6,6 @@ request one.
 Source: k8s.io/kubernetes/pkg/controller/serviceaccount/tokens_controller.go, pkg/serviceaccount/legacy.go.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

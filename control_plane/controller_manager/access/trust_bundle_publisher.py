@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/certificates/clustertrustbundlepublisher.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

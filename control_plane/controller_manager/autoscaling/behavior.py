@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go (normalizeDesiredReplicas…); KEP-853.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

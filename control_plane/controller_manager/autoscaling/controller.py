@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from control_plane.api import quantity, selectors, v1

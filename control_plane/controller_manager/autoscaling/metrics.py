@@ -3,12 +3,9 @@
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/metrics/client.go; k8s.io/metrics/pkg/client.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -32,8 +29,7 @@ _NO_TIME = datetime.min.replace(tzinfo=UTC)
 _MAX_VALUE = 2**63 - 1
 
 
-T = TypeVar("T")
-_Amount = str | int | float
+type _Amount = str | int | float
 
 
 class _Name(msgspec.Struct, frozen=True):
@@ -59,7 +55,7 @@ class _Value(msgspec.Struct, frozen=True, rename="camel"):
     window_seconds: float | None = None
 
 
-class _MetricList(msgspec.Struct, Generic[T], frozen=True):
+class _MetricList[T](msgspec.Struct, frozen=True):
     items: list[T] | None = None
 
 
@@ -90,14 +86,14 @@ class MetricsClient:
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    async def _fetch_all(self, path: str, item_type: type[T], **selectors: str) -> list[T]:
+    async def _fetch_all[T](self, path: str, item_type: type[T], **selectors: str) -> list[T]:
         data = await self._client.raw(
             "GET", path, params={key: text for key, text in selectors.items() if text}
         )
         response: _MetricList[T] = msgspec.json.decode(data, type=_MetricList[item_type])  # type: ignore[valid-type]
         return response.items or []
 
-    async def _fetch_items(self, api: str, path: str, item_type: type[T], **selectors: str) -> list[T]:
+    async def _fetch_items[T](self, api: str, path: str, item_type: type[T], **selectors: str) -> list[T]:
         items = await self._fetch_all(path, item_type, **selectors)
         if not items:
             raise NoProposal(f"no metrics returned from {api} metrics API")

@@ -1,7 +1,5 @@
 """Finds the resource that an HPA's ``scaleTargetRef`` or ``describedObject`` refers to."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import scheme, url_paths, v1

@@ -6,8 +6,6 @@ idle when scaling up. Pods that are still starting count as idle when scaling up
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/replica_calculator.go, metrics/utilization.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
@@ -23,7 +21,7 @@ from control_plane.controller_manager.pods import is_pod_ready, phase_of
 #: The most that the status can hold. A memory request of ``100m`` instead of ``100Mi`` exceeds it.
 _MAX_PERCENT = 2**31 - 1
 #: Computes the ratio of usage to target from the pods' values.
-Ratio = Callable[[Mapping[str, int]], float]
+type Ratio = Callable[[Mapping[str, int]], float]
 
 
 class NoProposal(Exception):

@@ -1,7 +1,5 @@
 """Entry point of companion-controllers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -7,8 +7,6 @@ The Lease names its holder only by a host name, which several machines can share
 companion asks the controller manager next to it, whose health checks list its controllers once it leads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

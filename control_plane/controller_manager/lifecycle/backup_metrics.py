@@ -1,7 +1,5 @@
 """Exports backup metrics on behalf of backup runs, which are too short-lived to be scraped."""
 
-from __future__ import annotations
-
 import contextlib
 
 from prometheus_client import Gauge

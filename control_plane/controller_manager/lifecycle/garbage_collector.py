@@ -6,8 +6,6 @@ up on the API server first, because one resource's informer can lag behind anoth
 Source: k8s.io/kubernetes/pkg/controller/garbagecollector (garbagecollector.go, graph_builder.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/controller/namespace (namespace_controller.go,
 deletion/namespaced_resources_deleter.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

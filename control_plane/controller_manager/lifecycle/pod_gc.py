@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/podgc.
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.api import v1

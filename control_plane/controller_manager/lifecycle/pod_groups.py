@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/controller/scheduling/podgroupprotection.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import v1

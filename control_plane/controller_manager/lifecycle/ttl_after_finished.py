@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/ttlafterfinished.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from control_plane.api import v1

@@ -5,8 +5,6 @@ A taint comes from the device's driver or from a DeviceTaintRule, whose status r
 Source: k8s.io/kubernetes/pkg/controller/devicetainteviction.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta

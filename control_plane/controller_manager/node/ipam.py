@@ -5,8 +5,6 @@ When a cluster becomes dual-stack, existing nodes get a second subnet in additio
 Source: k8s.io/kubernetes/pkg/controller/nodeipam/ipam (range_allocator.go, cidrset).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from collections.abc import Iterable
@@ -23,7 +21,7 @@ from control_plane.controller_manager.context import ControllerContext, Options
 
 log = logging.getLogger(__name__)
 
-Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class CidrSet:

@@ -5,8 +5,6 @@
 Source: kubernetes pkg/controller/nodelifecycle.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from datetime import datetime

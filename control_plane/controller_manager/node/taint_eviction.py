@@ -6,8 +6,6 @@ be as old as an outage of the whole cluster, during which its node had no chance
 Source: kubernetes pkg/controller/tainteviction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/nodelifecycle.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.meta import (
     labels_of,

@@ -6,8 +6,6 @@ CEL is loaded only when the first policy appears.
 Source: k8s.io/kubernetes/pkg/controller/validatingadmissionpolicystatus.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

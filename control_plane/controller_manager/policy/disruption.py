@@ -3,14 +3,11 @@
 Source: k8s.io/kubernetes/pkg/controller/disruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-from typing import TypeAlias
 
 import msgspec
 
@@ -58,7 +55,7 @@ _DELETION_TIMEOUT = timedelta(minutes=2)
 _STALE_DISRUPTION_TARGET_SECONDS = 120.0
 
 
-_Scalable: TypeAlias = v1.Deployment | v1.ReplicaSet | v1.ReplicationController | v1.StatefulSet
+type _Scalable = v1.Deployment | v1.ReplicaSet | v1.ReplicationController | v1.StatefulSet
 
 
 class ExpectedPodCounts(msgspec.Struct, frozen=True):

@@ -6,8 +6,6 @@ exception is the level, which has no default.
 Source: kubernetes pkg/controller/volume/selinuxwarning (cache, translator).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 

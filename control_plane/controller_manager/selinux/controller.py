@@ -5,8 +5,6 @@ It checks all pods, wherever they run, and assumes that every node has SELinux e
 Source: kubernetes pkg/controller/volume/selinuxwarning/selinux_warning_controller.go, metrics.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from prometheus_client import REGISTRY, Metric

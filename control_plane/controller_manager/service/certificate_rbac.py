@@ -1,7 +1,5 @@
 """Grants the node gateways read access to only the Secrets and ConfigMaps that they need."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from control_plane.api import node_credentials, v1

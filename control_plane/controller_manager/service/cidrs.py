@@ -6,8 +6,6 @@ existing address depends on it.
 Source: k8s.io/kubernetes/pkg/controller/servicecidrs.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from typing import Final
@@ -48,7 +46,7 @@ _TERMINATING_CONDITION: Final[v1.Condition] = {
     "please remove them or create a new ServiceCIDR",
 }
 
-_Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def is_cidr_in_use(

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/endpointslice, k8s.io/endpointslice/reconciler.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Any change triggers one full reconciliation, using the same planning code as the
 has load balancers, each Gateway gets a Service, and HAProxy listens on its node ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

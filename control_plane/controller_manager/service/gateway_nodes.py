@@ -1,7 +1,5 @@
 """Selects the nodes that receive gateway traffic, and builds their addresses and EndpointSlices."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 import msgspec

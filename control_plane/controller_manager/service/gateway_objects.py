@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1 (conditions and their reasons); GEP-1762 (names and labels).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from datetime import datetime

@@ -3,8 +3,6 @@
 Node labels would not do: a kubelet sets most of them itself, and they are lost with a deleted Node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api import node_credentials, v1

@@ -1,7 +1,5 @@
 """Records on each Namespace the host names that it owns, so that editing an older object cannot win them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable

@@ -7,8 +7,6 @@ Events. Without ``--gateway``, it deletes the objects that it created.
 Source: ingress-nginx, internal/ingress/status (addresses).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, cast

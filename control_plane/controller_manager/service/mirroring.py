@@ -5,8 +5,6 @@ kube-proxy and cluster DNS read only EndpointSlices. There is one slice for each
 Source: k8s.io/kubernetes/pkg/controller/endpointslicemirroring.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Explains in an Event why a LoadBalancer Service that no controller has picked up stays pending."""
 
-from __future__ import annotations
-
 from control_plane.api import meta
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.api.resources import SERVICES

@@ -3,8 +3,6 @@
 Source: k8s.io/endpointslice (utils.go, reconciler.go), pkg/controller/endpoint.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
@@ -33,7 +31,7 @@ _MAX_ADDRESSES = 1000
 _ADDRESS_FIELDS: tuple[Literal["addresses", "notReadyAddresses"], ...] = ("addresses", "notReadyAddresses")
 
 #: A port as endpoints state it: (name, protocol, port, appProtocol).
-Port = tuple[str, str, int, str]
+type Port = tuple[str, str, int, str]
 
 
 def with_trigger_time(annotations: Mapping[str, str], trigger: str) -> dict[str, str]:

@@ -6,12 +6,9 @@ member instead of all. A change to the Service recomputes all of them.
 Source: k8s.io/endpointslice/util/controller_utils.go.
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from control_plane.api import v1
 from control_plane.api.meta import (
@@ -30,11 +27,9 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_ready
 from control_plane.controller_manager.service.trigger_times import TriggerTimes
 
-Member = TypeVar("Member")
-
 
 @dataclass
-class _Membership(Generic[Member]):
+class _Membership[Member]:
     """The members of one version of a Service by pod name, and the pods that have changed since."""
 
     service: v1.Service
@@ -42,7 +37,7 @@ class _Membership(Generic[Member]):
     changed: set[str] = field(default_factory=set)
 
 
-class ServiceController(abc.ABC, Generic[Member]):
+class ServiceController[Member](abc.ABC):
     """Base class for controllers that reconcile a Service whenever its selected pods change."""
 
     source = ""

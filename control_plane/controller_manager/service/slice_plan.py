@@ -6,8 +6,6 @@ updated instead of recreated, because proxies would briefly see no endpoints.
 Source: k8s.io/endpointslice/reconciler.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -21,7 +19,7 @@ from control_plane.controller_manager.service.topology_hints import Slot
 MAX_ENDPOINTS: Final = 100
 
 #: The desired endpoints by port set, then by pod UID.
-Endpoints = Mapping[tuple[pod_endpoints.Port, ...], Mapping[str, v1.Endpoint]]
+type Endpoints = Mapping[tuple[pod_endpoints.Port, ...], Mapping[str, v1.Endpoint]]
 
 
 class Plan(msgspec.Struct, frozen=True):

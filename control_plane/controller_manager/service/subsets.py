@@ -3,17 +3,15 @@
 Source: k8s.io/kubernetes/pkg/api/v1/endpoints (RepackSubsets).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from control_plane.api import v1
 from control_plane.controller_manager.empty_fields import omit_empty
 
 #: An address's IP and the UID of its target.
-_AddressKey = tuple[str, str]
+type _AddressKey = tuple[str, str]
 #: A port's fields, sorted by name.
-_PortKey = tuple[tuple[str, object], ...]
+type _PortKey = tuple[tuple[str, object], ...]
 
 
 def repack_subsets(subsets: Iterable[v1.EndpointSubset]) -> list[v1.EndpointSubset]:

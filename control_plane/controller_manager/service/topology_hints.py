@@ -6,8 +6,6 @@ distributes endpoints in proportion to each zone's CPU, and sets no hints if tha
 Source: k8s.io/endpointslice (trafficdist, topologycache), KEP-2433, KEP-3015, KEP-4444.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ Proxies compare it with the time when their rules take effect, to measure networ
 Source: k8s.io/endpointslice/util/trigger_time_tracker.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api import v1

@@ -4,8 +4,6 @@ Upstream's controller is detected by its image name. Its ServiceAccount must be 
 VolumeSnapshotContents, so that an unprivileged pod cannot disable this controller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """TypedDicts for the snapshot CRDs, which `api.v1` lacks. A test compares them with the CRDs' schemas."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from control_plane.api import v1

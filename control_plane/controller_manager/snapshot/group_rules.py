@@ -7,8 +7,6 @@ Source: github.com/kubernetes-csi/external-snapshotter (pkg/common-controller/
 groupsnapshot_controller_helper.go, pkg/utils/vgs.go). Names, reasons and messages are upstream's.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ Source: github.com/kubernetes-csi/external-snapshotter/pkg/common-controller
 (groupsnapshot_controller_helper.go, snapshot_controller.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

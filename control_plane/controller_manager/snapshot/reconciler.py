@@ -1,10 +1,8 @@
 """The reconciliation loop that VolumeSnapshots and VolumeGroupSnapshots share."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Mapping
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, name_of, uid_of
 from control_plane.api.resources import GroupVersionResource
@@ -19,12 +17,11 @@ from control_plane.controller_manager.snapshot.store import EVENT_SOURCE, Store
 RETRY_SECONDS: Final = 15.0
 
 
-SnapshotT = TypeVar("SnapshotT", bound=Mapping[str, Any])
-ContentT = TypeVar("ContentT", bound=Mapping[str, Any])
-ClassT = TypeVar("ClassT", bound=Mapping[str, Any])
-
-
-class SnapshotReconciler(abc.ABC, Generic[SnapshotT, ContentT, ClassT]):
+class SnapshotReconciler[
+    SnapshotT: Mapping[str, Any],
+    ContentT: Mapping[str, Any],
+    ClassT: Mapping[str, Any],
+](abc.ABC):
     """Reconciles one kind of snapshot and its content objects from a single work queue.
 
     A key with a namespace is a snapshot, and a key without one is a content object.

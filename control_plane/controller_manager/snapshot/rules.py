@@ -4,8 +4,6 @@ Source: github.com/kubernetes-csi/external-snapshotter (pkg/common-controller/sn
 pkg/utils/util.go). Names, reasons and messages are upstream's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from fractions import Fraction

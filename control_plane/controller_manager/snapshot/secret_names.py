@@ -4,8 +4,6 @@ Source: github.com/kubernetes-csi/external-snapshotter/pkg/utils/util.go (GetSec
 GetGroupSnapshotSecretReference).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

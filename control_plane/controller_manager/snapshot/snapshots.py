@@ -6,8 +6,6 @@ status.
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/common-controller/snapshot_controller.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

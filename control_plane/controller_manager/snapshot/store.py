@@ -1,7 +1,5 @@
 """API access for the snapshot reconcilers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -9,7 +7,6 @@ from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import (
     Object,
-    ObjectT,
     format_time,
     is_deleting,
     is_equivalent,
@@ -56,7 +53,9 @@ class Store:
                 return None
             raise
 
-    async def get_or_create(self, resource: GroupVersionResource, obj: ObjectT) -> ObjectT:
+    async def get_or_create[ObjectT: Mapping[str, Any] = Object](
+        self, resource: GroupVersionResource, obj: ObjectT
+    ) -> ObjectT:
         """Creates the object, or returns the existing one with that name."""
         try:
             created_obj: ObjectT = await self._client.create(resource, obj, namespace_of(obj))
@@ -77,7 +76,7 @@ class Store:
             if not is_not_found(error):
                 raise
 
-    async def patch(
+    async def patch[ObjectT: Mapping[str, Any] = Object](
         self, resource: GroupVersionResource, obj: ObjectT, patch: Object, *, subresource: str = ""
     ) -> ObjectT:
         """Patches the object with its resourceVersion as a precondition."""
@@ -89,10 +88,12 @@ class Store:
         self._informers_by_resource[resource].cache_own_write(updated_obj)
         return updated_obj
 
-    async def patch_meta(self, resource: GroupVersionResource, obj: ObjectT, **fields: object) -> ObjectT:
+    async def patch_meta[ObjectT: Mapping[str, Any] = Object](
+        self, resource: GroupVersionResource, obj: ObjectT, **fields: object
+    ) -> ObjectT:
         return await self.patch(resource, obj, {"metadata": fields})
 
-    async def write_status(
+    async def write_status[ObjectT: Mapping[str, Any] = Object](
         self, resource: GroupVersionResource, obj: ObjectT, status: Mapping[str, Any]
     ) -> ObjectT:
         if is_equivalent(status, obj.get("status") or {}):

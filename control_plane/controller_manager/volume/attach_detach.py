@@ -8,8 +8,6 @@ longer uses it, or is unable to.
 Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import weakref
@@ -64,7 +62,7 @@ FORCED_DETACHES = Counter(
 )
 
 #: The pods that need a volume on one node, each with the spec through which it refers to the volume.
-_Consumers = list[tuple[v1.Pod, VolumeSpec]]
+type _Consumers = list[tuple[v1.Pod, VolumeSpec]]
 
 
 def _attachment_volume_name(attachment: v1.VolumeAttachment) -> str:

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach (reconciler, util), pkg/volume/util/util.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -6,8 +6,6 @@ PV after it has been read: a pod needs its disk until it terminates, even if the
 Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach/cache.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import v1, volume_names

@@ -6,15 +6,15 @@ handles all PVCs and PVs, so that decisions about two objects cannot race.
 Source: k8s.io/kubernetes/pkg/controller/volume/persistentvolume/pv_controller.go.
 """
 
-from __future__ import annotations
-
 import logging
+from collections.abc import Mapping
+from typing import Any
 
 from control_plane.api import default_classes, pvc_matching, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import (
+    Object,
     ObjectKey,
-    ObjectT,
     annotations_of,
     is_equivalent,
     key_of,
@@ -307,7 +307,9 @@ class VolumeBinder:
         self._pv_informer.cache_own_write(updated_pv)
         await self._set_volume_phase(updated_pv, "Available")
 
-    async def _get_uncached(self, informer: Informer[ObjectT], key: ObjectKey) -> ObjectT | None:
+    async def _get_uncached[ObjectT: Mapping[str, Any] = Object](
+        self, informer: Informer[ObjectT], key: ObjectKey
+    ) -> ObjectT | None:
         try:
             live_obj: ObjectT = await self._client.get(informer.resource, key.name, key.namespace)
         except StatusError as error:

@@ -3,10 +3,7 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/persistentvolume (pv_controller.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
 
 from control_plane.api import pvc_matching, quantity, v1
 from control_plane.api.meta import (
@@ -33,8 +30,6 @@ _MIGRATED_PLUGINS = (
 )
 _IN_TREE_DELETER_FINALIZER = "kubernetes.io/pv-controller"
 _PRE_RESIZE_CAPACITY = "volume.alpha.kubernetes.io/pre-resize-capacity"
-
-_PvOrPvc = TypeVar("_PvOrPvc", v1.PersistentVolume, v1.PersistentVolumeClaim)
 
 
 def pvc_bound_to_volume(
@@ -134,7 +129,9 @@ def without_obsolete_finalizer(volume: v1.PersistentVolume) -> v1.PersistentVolu
     )
 
 
-def without_stale_migration(obj: _PvOrPvc, *provisioner_keys: str) -> _PvOrPvc:
+def without_stale_migration[PvOrPvc: (v1.PersistentVolume, v1.PersistentVolumeClaim)](
+    obj: PvOrPvc, *provisioner_keys: str
+) -> PvOrPvc:
     """Removes ``migrated-to`` if the first of these annotations names a provisioner that was never migrated.
 
     Returns the same object if there is nothing to remove.

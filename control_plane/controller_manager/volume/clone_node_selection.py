@@ -7,8 +7,6 @@ Source: github.com/kubernetes-csi/external-provisioner/pkg/controller/clone_cont
 k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (FindPodVolumes).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import data_sources, pvc_matching, v1

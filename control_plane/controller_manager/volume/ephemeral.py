@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/ephemeral.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists
 from control_plane.api.meta import (

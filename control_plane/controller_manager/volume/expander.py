@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/expand.
 """
 
-from __future__ import annotations
-
 from control_plane.api import pvc_matching, quantity, v1
 from control_plane.api.meta import ObjectKey, key_of
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/pvcprotection, pvprotection, vacprotection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import cast

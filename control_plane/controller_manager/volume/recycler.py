@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/volume/util/recyclerclient, pkg/volume/{nfs,hostpath}.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,12 +3,10 @@
 Source: k8s.io/kubernetes/pkg/controller/history.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
@@ -35,8 +33,7 @@ _STATEFUL_SET_HASH_LABEL = "controller.kubernetes.io/hash"
 _TEMPLATE = "io.k8s.api.core.v1.PodTemplateSpec"
 
 
-RevisionOwner: TypeAlias = v1.StatefulSet | v1.DaemonSet
-OwnerT = TypeVar("OwnerT", bound=RevisionOwner)
+type RevisionOwner = v1.StatefulSet | v1.DaemonSet
 
 
 def owner_template_patch(owner: RevisionOwner) -> Object:
@@ -160,7 +157,7 @@ class HashCollision(Exception):
     """A different template has the same revision name, so ``collisionCount`` must be incremented."""
 
 
-class RevisionHistory(Generic[OwnerT]):
+class RevisionHistory[OwnerT: RevisionOwner]:
     """Lists, creates, renumbers and prunes the revisions for one kind of owner."""
 
     def __init__(

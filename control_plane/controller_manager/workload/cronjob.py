@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/cronjob (cronjob_controllerv2.go, utils.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 from datetime import datetime, tzinfo
 

@@ -3,16 +3,16 @@
 Source: k8s.io/kubernetes/pkg/controller/daemon.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
+from collections.abc import Mapping
+from typing import Any
 
 from control_plane.api import v1
 from control_plane.api.meta import (
     GroupVersionKind,
+    Object,
     ObjectKey,
-    ObjectT,
     controller_of,
     is_deleting,
     is_equivalent,
@@ -205,7 +205,9 @@ class DaemonSetController:
             revisions.remove(duplicate)
         return revisions
 
-    async def _set_hash_label(self, informer: Informer[ObjectT], item: ObjectT, digest: str) -> ObjectT:
+    async def _set_hash_label[ObjectT: Mapping[str, Any] = Object](
+        self, informer: Informer[ObjectT], item: ObjectT, digest: str
+    ) -> ObjectT:
         patch = identity.patch_for(item, {"metadata": {"labels": {HASH_LABEL: digest}}})
         labeled_obj: ObjectT = await self._client.patch(
             informer.resource, name_of(item), patch, namespace_of(item)

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/daemon (daemon_controller.go, update.go, util/daemonset_util.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from datetime import datetime
 
@@ -220,7 +218,7 @@ def plan_node_actions(
     return plan
 
 
-_NodeState = tuple[v1.Pod | None, v1.Pod | None, bool]
+type _NodeState = tuple[v1.Pod | None, v1.Pod | None, bool]
 
 
 def _find_updated_and_old_pod(pods: Iterable[v1.Pod], digest: str, generation: str) -> _NodeState:

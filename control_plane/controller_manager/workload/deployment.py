@@ -8,8 +8,6 @@ Source: k8s.io/kubernetes/pkg/controller/deployment (deployment_controller.go, s
 recreate.go, progress.go).
 """
 
-from __future__ import annotations
-
 import logging
 
 from control_plane.api import v1

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/deployment/sync.go (cleanupDeployment).
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.meta import is_deleting, metadata
 from control_plane.controller_manager.workload import deployment_rolling_update as rolling

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/deployment/rollback.go.
 """
 
-from __future__ import annotations
-
 import re
 
 from control_plane.api import v1

@@ -3,11 +3,9 @@
 Source: k8s.io/kubernetes/pkg/controller/deployment/util.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from control_plane.api import go_numbers, v1
 from control_plane.api.meta import annotations_of, metadata, name_of, uid_of
@@ -26,7 +24,7 @@ NOT_COPIED = frozenset(
 
 
 #: The counters that the statuses of both Deployments and ReplicaSets have.
-StatusCounter: TypeAlias = Literal[
+type StatusCounter = Literal[
     "replicas", "readyReplicas", "availableReplicas", "terminatingReplicas", "observedGeneration"
 ]
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/deployment (sync.go, progress.go, util/deployment_util.go).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from datetime import datetime

@@ -6,8 +6,6 @@ a counter. An interruption at any step neither loses nor repeats a count.
 Source: k8s.io/kubernetes/pkg/controller/job, KEP-2307 (tracking), KEP-3329 (failure policy).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, success_policy.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 

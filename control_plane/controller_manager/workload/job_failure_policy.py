@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/job/pod_failure_policy.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import v1

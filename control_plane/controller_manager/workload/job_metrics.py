@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/{job,cronjob}/metrics.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@
 Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_utils.go, backoff_utils.go).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
@@ -35,7 +33,7 @@ CONTROLLER = "kubernetes.io/job-controller"
 #: The API server truncates a longer ``generateName``.
 _MAX_NAME_PREFIX = 58
 
-Indexes = frozenset[int]
+type Indexes = frozenset[int]
 
 
 def parse_indexes(text: str) -> Indexes:

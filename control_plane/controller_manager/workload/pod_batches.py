@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller (manageReplicas, manageJob, syncNodes).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/deployment/util.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

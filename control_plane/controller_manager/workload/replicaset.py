@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/replicaset, pkg/controller/replication.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable

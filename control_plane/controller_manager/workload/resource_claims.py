@@ -6,8 +6,6 @@ the devices after the last one, and deletes claims that were generated for the p
 Source: k8s.io/kubernetes/pkg/controller/resourceclaim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

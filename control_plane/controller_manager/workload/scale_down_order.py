@@ -3,8 +3,6 @@
 Source: kubernetes pkg/controller/controller_utils.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

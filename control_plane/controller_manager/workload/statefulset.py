@@ -6,8 +6,6 @@ each step waits for the previous one.
 Source: k8s.io/kubernetes/pkg/controller/statefulset.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import cast

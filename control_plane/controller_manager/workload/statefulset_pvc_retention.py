@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/statefulset (stateful_set_utils.go, stateful_set_control.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Entry point of ``python -m control_plane.dev.rehearsal DIRECTORY``."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Records what the components do, controls their time, and detects when they have nothing left to do."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import selectors

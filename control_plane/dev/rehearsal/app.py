@@ -1,7 +1,5 @@
 """Runs the steps of a rehearsal, and speaks `control_plane.lib.rehearsal_protocol` on stdin and stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -12,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar, cast
+from typing import Final, NoReturn, cast
 
 import msgspec
 
@@ -24,8 +22,6 @@ from control_plane.component_base.flags import UsageError
 from control_plane.dev.rehearsal import activity, changes, components, datastore, isolation, kubelets, updates
 from control_plane.dev.rehearsal.findings import Findings, RehearsalError, object_display_name
 from control_plane.lib import rehearsal_protocol as protocol
-
-Item = TypeVar("Item")
 
 _CLOCK_STEPS: Final = (0, 2, 20, 20, 20, 20)
 """Seconds. The longest delay is that of the pod garbage collector, which acts after a minute."""
@@ -56,7 +52,7 @@ def _send_progress(text: str) -> None:
     _send_message(protocol.Message(progress=text))
 
 
-def _with_progress(items: Sequence[Item], text: str) -> Iterator[Item]:
+def _with_progress[Item](items: Sequence[Item], text: str) -> Iterator[Item]:
     _send_progress(text)
     reported_at = time.monotonic()
     for number, item in enumerate(items):

@@ -1,7 +1,5 @@
 """Compares the objects before and after the components ran, and decides what is destructive. No I/O."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -43,8 +41,8 @@ _WORKLOAD_PREFIXES: Final = {
     "StatefulSet": "statefulsets",
 }
 
-Entries = Mapping[str, Entry]
-Writes = Sequence[tuple[str, str]]
+type Entries = Mapping[str, Entry]
+type Writes = Sequence[tuple[str, str]]
 """The method and component of each write to one object."""
 
 

@@ -4,8 +4,6 @@ They share one event loop and connect in-process. Each controller acts under its
 cluster's RBAC rules and admission policies apply to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -45,7 +43,7 @@ _HPA_CONTROLLER: Final = "horizontal-pod-autoscaler-controller"
 _BEFORE_ANY_SCHEDULE: Final = datetime(1970, 1, 2, tzinfo=UTC)
 _NO_HEARTBEATS_NEEDED: Final = "8760h"
 
-Runner = Callable[[], Awaitable[None]]
+type Runner = Callable[[], Awaitable[None]]
 
 
 class ClusterCopy:

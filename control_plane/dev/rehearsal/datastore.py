@@ -1,7 +1,5 @@
 """Reads a snapshot from a stream, decrypts it, and keeps its objects in a datastore in memory."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import mmap
@@ -132,7 +130,7 @@ def build_encryption_rules(content: bytes) -> providers.Rules:
     try:
         document = {"resources": yaml_merges.safe_load(content)["resources"]} if content else {}
         return providers.build_rules(msgspec.convert(document, configuration.EncryptionConfiguration), "")
-    except (yaml.YAMLError, LookupError, TypeError, ValueError):
+    except yaml.YAMLError, LookupError, TypeError, ValueError:
         # The parser's message would quote the keys.
         raise RehearsalError("the API server's encryption configuration is invalid") from None
 

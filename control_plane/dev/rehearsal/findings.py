@@ -1,7 +1,5 @@
 """Collects findings, with one entry for all objects that share a sentence."""
 
-from __future__ import annotations
-
 from control_plane.api import errors, meta
 from control_plane.lib.rehearsal_protocol import Finding, Severity
 

@@ -6,8 +6,6 @@ Linux, a seccomp filter also covers compiled libraries.
 Source: seccomp(2), prctl(2), docs.python.org/3/library/audit_events.html.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import platform

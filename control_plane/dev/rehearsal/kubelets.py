@@ -5,8 +5,6 @@ pods and their containers, because our container hash is upstream's. Only static
 because their UIDs change.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Checks that the API server accepts each object as it is stored, with a dry run that adds an annotation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

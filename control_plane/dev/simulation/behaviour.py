@@ -3,8 +3,6 @@
 ``run=5s,exit=1`` applies to all pods, and ``app=web:ready=2s`` only to pods with those labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -36,7 +34,7 @@ class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
     memory: float | None = None
 
 
-Settings = Mapping[str, Any]
+type Settings = Mapping[str, Any]
 
 
 class Rule(msgspec.Struct, frozen=True):

@@ -1,7 +1,5 @@
 """Maps a kind to its resource through API discovery."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

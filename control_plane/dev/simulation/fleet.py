@@ -4,8 +4,6 @@ By default every Node is simulated until it is deleted, whoever created it. A po
 or when its next transition is due. One heap holds the due times of all pods.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -6,8 +6,6 @@ Examples are ``.status.phase``, ``.metadata.labels["a"]``, ``.spec.containers.[]
 Source: https://jqlang.org/manual.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -17,7 +15,7 @@ _STEP: Final = re.compile(r'\.?\[("(?:\\.|[^"\\])*"|-?\d+)?\]|\.(\w+)|\.(?=$|\s)
 _SELECT: Final = re.compile(r"select\s*\((.*)\)$", re.DOTALL)
 _PIPE_PART: Final = re.compile(r'(?:[^|"]|"[^"]*+"?)+')
 
-Step = Callable[[Any], Iterable[Any]]
+type Step = Callable[[Any], Iterable[Any]]
 
 
 def parse(text: str) -> Callable[[Any], Sequence[Any]]:

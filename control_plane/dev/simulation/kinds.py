@@ -1,7 +1,5 @@
 """Starts a stage runner for each kind that has Stages, as soon as the kind is served."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The fleet's state for each simulated node and pod."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Describes simulated nodes (capacity, labels, taints, zone) and builds their Node objects."""
 
-from __future__ import annotations
-
 import ipaddress
 import platform
 import uuid

@@ -3,8 +3,6 @@
 There is no I/O: ``advance`` takes the current time and returns when to call it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cri/streaming, k8s.io/apimachinery/pkg/util/remotecommand.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol

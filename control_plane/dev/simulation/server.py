@@ -6,8 +6,6 @@ other command is not found, as in an image without a shell.
 Source: kubernetes pkg/kubelet/server/server.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -34,7 +32,7 @@ _CLOCK: Final = "/clock"
 _POLL_SECONDS: Final = 0.2
 _NANO: Final = 1_000_000_000
 
-Handler = Callable[[http.Request], Awaitable[http.Response]]
+type Handler = Callable[[http.Request], Awaitable[http.Response]]
 
 
 class KubeletServer:
@@ -123,9 +121,7 @@ class KubeletServer:
             return http.Response(body)
         return http.Response(self._follow_logs(body, pod, status))
 
-    async def _follow_logs(
-        self, body: bytes, pod: v1.Pod, status: ContainerStatus
-    ) -> AsyncGenerator[bytes, None]:
+    async def _follow_logs(self, body: bytes, pod: v1.Pod, status: ContainerStatus) -> AsyncGenerator[bytes]:
         """Sends the log and keeps the stream open until the container exits."""
         if body:
             yield body

@@ -3,8 +3,6 @@
 Source: kwok pkg/kwok/controllers/stage_controller.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -7,8 +7,6 @@ Source: https://kwok.sigs.k8s.io/docs/user/stages-configuration, kwok pkg/apis/v
 pkg/utils/lifecycle.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
@@ -177,7 +175,7 @@ class Spec(_StageSection, frozen=True, kw_only=True):
     immediate_next_stage: bool = False
 
 
-Finder = Callable[[Any], Sequence[Any]]
+type Finder = Callable[[Any], Sequence[Any]]
 
 
 class Stage:

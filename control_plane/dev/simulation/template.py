@@ -6,8 +6,6 @@ is JSON. A missing field is nil, and so is everything below it.
 Source: https://pkg.go.dev/text/template.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,9 +21,9 @@ _TOKEN: Final = re.compile(
 )
 _CONSTANTS: Final[Mapping[str, Any]] = {"true": True, "false": False, "nil": None}
 
-Functions = Mapping[str, Callable[..., Any]]
-Scope = dict[str, Any]
-Expression = Callable[[Scope, Any], Any]
+type Functions = Mapping[str, Callable[..., Any]]
+type Scope = dict[str, Any]
+type Expression = Callable[[Scope, Any], Any]
 
 
 class TemplateError(ValueError):
@@ -102,7 +100,7 @@ def _split_text_and_actions(text: str) -> Iterator[tuple[str, str, int]]:
     yield "text", text[position:].lstrip() if trim_left else text[position:], 0
 
 
-_Parts = list[tuple[str, str, int]]
+type _Parts = list[tuple[str, str, int]]
 
 
 def _parse_block(

@@ -4,8 +4,6 @@ Source: https://pkg.go.dev/text/template, https://masterminds.github.io/sprig,
 https://kwok.sigs.k8s.io/docs/user/go-template.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The CPU and memory usage of simulated pods, which is set by rules or is half of their requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import meta, v1

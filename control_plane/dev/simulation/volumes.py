@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/sig-storage-lib-external-provisioner/controller.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/cel (compile.go, composition.go, mutation.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Final
@@ -124,7 +122,7 @@ def build_admission_environment(params: bool, authorizer: bool, mutation: bool) 
     return Environment.kubernetes_base_environment().extend(declared_types, structs)
 
 
-Environments = Callable[[bool], Environment]
+type Environments = Callable[[bool], Environment]
 
 
 class Compiler:

@@ -3,8 +3,6 @@
 Source: cel-go checker/checker.go, checker/errors.go, and cel/validator.go for literals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -12,7 +10,7 @@ from control_plane.lib.cel import errors, functions, lexer, limits, syntax, type
 from control_plane.lib.cel.types import Type
 
 #: Finds types of objects that expressions may construct.
-StructTypes = Callable[[str], Type | None]
+type StructTypes = Callable[[str], Type | None]
 _FORMATTED: Final = frozenset(("strings.format", "format"))
 
 

@@ -6,8 +6,6 @@ are accepted, so every rule matches upstream, even where it seems odd.
 Source: cel-go checker/cost.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

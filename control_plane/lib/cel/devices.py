@@ -3,8 +3,6 @@
 Source: k8s.io/dynamic-resource-allocation/cel/compile.go.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ Environments and programs never change and may be shared.
 Source: k8s.io/apiserver/pkg/cel/environment, cel-go cel/env.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 

@@ -3,8 +3,6 @@
 Source: cel-go common/error.go, k8s.io/apiserver/pkg/cel/errors.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 
@@ -32,7 +30,7 @@ class Issue(msgspec.Struct, frozen=True):
         return f"{text}\n | {snippet}\n | {padding}" + ("\uff3e" if char and ord(char) > 127 else "^")
 
 
-Problem = Literal["syntax", "type", "result", "internal"]
+type Problem = Literal["syntax", "type", "result", "internal"]
 
 
 class CompileError(Exception):

@@ -3,14 +3,12 @@
 Source: cel-go common/decls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from control_plane.lib.cel import types, values
 
-Implementation = Callable[..., Any]
+type Implementation = Callable[..., Any]
 
 
 class Overload:

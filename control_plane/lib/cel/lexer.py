@@ -3,8 +3,6 @@
 Source: cel-go parser/gen/CEL.g4, parser/unescape.go.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/cost.go, cel-go ext/sets.go, ext/lists.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -30,7 +28,7 @@ class Operand(NamedTuple):
 
 
 #: Estimates a call from its overload, target and arguments, or returns None to use the standard rules.
-Rule = Callable[[str, Operand | None, Sequence[Operand]], Estimate | None]
+type Rule = Callable[[str, Operand | None, Sequence[Operand]], Estimate | None]
 
 
 def _fixed_cost_rule(cost: Range) -> Rule:

@@ -4,8 +4,6 @@ One unit is roughly a simple field access. Source: k8s.io/apiserver/pkg/apis/cel
 k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/validation/validation.go, cel-go parser/options.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: One evaluation of one expression.

@@ -3,8 +3,6 @@
 Source: cel-go interpreter/interpretable.go (evalFold), parser/macro.go (what the macros expand to).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ Source: cel-go parser/macro.go, cel/library.go (optionals), ext/comprehensions.g
 ext/lists.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 
@@ -21,7 +19,7 @@ from control_plane.lib.cel.syntax import (
     Node,
 )
 
-NodeFactory = Callable[[], Node]
+type NodeFactory = Callable[[], Node]
 _UNUSED: Final = "#unused"
 
 
@@ -139,7 +137,7 @@ class _ComprehensionBuilder:
         return self.build_comprehension("insert", MapNode(self.offset, []), self.literal(True), step)
 
 
-_Macro = Callable[[int, Node, list[Node]], Node]
+type _Macro = Callable[[int, Node, list[Node]], Node]
 _NOT_SIMPLE: Final = "argument must be a simple name"
 _NOT_IDENTIFIER: Final = "argument is not an identifier"
 

@@ -3,8 +3,6 @@
 Source: cel-go common/types (int.go, uint.go, double.go, ..., overflow.go), cel-spec's langdef.md.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

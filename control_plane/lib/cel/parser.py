@@ -3,8 +3,6 @@
 Source: cel-go parser/parser.go, parser/gen/CEL.g4.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.lib.cel import errors, lexer, limits, macros, syntax

@@ -4,8 +4,6 @@ Source: cel-go checker/cost.go (coster's paths), k8s.io/apiextensions-apiserver
 pkg/apiserver/schema/cel/compilation.go (sizeEstimator), k8s.io/dynamic-resource-allocation/cel/compile.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.lib.cel.ranges import Range

@@ -3,8 +3,6 @@
 Source: cel-go interpreter/{planner,interpretable,attributes,decorators,runtimecost}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -29,7 +27,7 @@ class PlannedExpression:
         self.variables = variables
 
 
-StructTypes = Callable[[str], types.Type | None]
+type StructTypes = Callable[[str], types.Type | None]
 
 
 def plan(

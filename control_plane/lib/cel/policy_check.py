@@ -6,8 +6,6 @@ match. A failure is a warning, never an error.
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/typechecking.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 

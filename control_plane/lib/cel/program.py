@@ -3,8 +3,6 @@
 Source: cel-go cel/program.go, k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (budgets).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -12,7 +10,7 @@ from typing import Any, NamedTuple
 
 from control_plane.lib.cel import errors, limits, planner, steps, types, values
 
-Converter = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 
 
 class CostEstimate(NamedTuple):

@@ -3,8 +3,6 @@
 Source: cel-go checker/cost.go (SizeEstimate, CostEstimate).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from control_plane.lib.cel import limits

@@ -3,8 +3,6 @@
 Source: github.com/google/re2/wiki/Syntax; the package google-re2 is RE2 itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """All functions and types of upstream's environment, made when the first expression is compiled."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from typing import Final

@@ -3,8 +3,6 @@
 Source: cel-go interpreter/runtimecost.go, k8s.io/apiserver/pkg/cel/library/cost.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -13,7 +11,7 @@ from control_plane.lib.cel import limits
 from control_plane.lib.cel.functions import LISTS, MAPS
 from control_plane.lib.cel.values import Opaque
 
-Rule = Callable[[Sequence[Any], Any], int]
+type Rule = Callable[[Sequence[Any], Any], int]
 _STRING_COST_FACTOR: Final = limits.STRING_TRAVERSAL_COST_FACTOR
 _REGEX_COST_FACTOR: Final = limits.REGEX_STRING_LENGTH_COST_FACTOR
 _SIZED_TYPES: Final = frozenset((str, bytes, *LISTS, *MAPS))

@@ -6,8 +6,6 @@ or map lists. Most schemas need no converter.
 Source: k8s.io/apiserver/pkg/cel/common/{schemas,values}.go, pkg/cel/escaping.go, pkg/cel/types.go.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import datetime
@@ -21,7 +19,7 @@ from control_plane.api import schema as definitions
 from control_plane.lib.cel import errors, limits, string_formats, types, values
 from control_plane.lib.cel.types import Type
 
-Converter = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 _RESERVED: Final = frozenset(
     (
         "true",
@@ -371,14 +369,14 @@ def _object_converter(type_: Type) -> Converter | None:
 def _to_timestamp(value: Any) -> Any:
     try:
         return string_formats.parse_date_time(value) if isinstance(value, str) else value
-    except (ValueError, errors.EvaluationError):
+    except ValueError, errors.EvaluationError:
         return value
 
 
 def _date_to_timestamp(value: Any) -> Any:
     try:
         day = datetime.datetime.strptime(value, "%Y-%m-%d").replace(tzinfo=datetime.UTC)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return value
     return values.Timestamp(int(day.timestamp()) * values.SECOND)
 
@@ -393,5 +391,5 @@ def _to_duration(value: Any) -> Any:
 def _decode_base64(value: Any) -> Any:
     try:
         return base64.b64decode(value, validate=True)
-    except (TypeError, ValueError, binascii.Error):
+    except TypeError, ValueError, binascii.Error:
         return value

@@ -7,8 +7,6 @@ rule says for a call.
 Source: cel-go interpreter/{interpretable,attributes,decorators,runtimecost}.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -35,7 +33,7 @@ class Frame:
         self.cost_limit = limit
 
 
-Step = Callable[[Frame], Any]
+type Step = Callable[[Frame], Any]
 
 
 class Constant:
@@ -73,7 +71,7 @@ def make_path(path: Path) -> Step:
             value = frame.locals[root] if is_local else frame.bindings[root]  # type: ignore[index]
             for key in keys:
                 value = value[key]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             return slow_step(frame)
         if type(value) is Lazy:
             return slow_step(frame)

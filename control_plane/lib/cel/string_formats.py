@@ -5,8 +5,6 @@ Validation and conversion do not accept the same strings. Upstream's do not eith
 Source: k8s.io/kube-openapi pkg/validation/strfmt (date.go, duration.go, time.go).
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 from typing import Final
@@ -69,7 +67,7 @@ def parse_duration(text: str) -> values.Duration:
     """
     try:
         return values.Duration.parse(text)
-    except (ValueError, errors.EvaluationError):
+    except ValueError, errors.EvaluationError:
         pass
     total, has_unit = 0, False
     for match in _AMOUNT.finditer(text):

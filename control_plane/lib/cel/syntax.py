@@ -3,8 +3,6 @@
 Source: cel-go common/ast.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.lib.cel import types

@@ -6,12 +6,10 @@ Object types are compared by name. A schema-derived type also has a maximum size
 Source: cel-go common/types/types.go; k8s.io/apiserver/pkg/cel/types.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-Kind = Literal[
+type Kind = Literal[
     "bool", "int", "uint", "double", "string", "bytes", "timestamp", "duration", "null", "dyn", "type",
     "error", "list", "map", "struct", "opaque", "param",
 ]  # fmt: skip

@@ -3,13 +3,11 @@
 Source: cel-go checker/types.go, checker/mapping.go.
 """
 
-from __future__ import annotations
-
 from control_plane.lib.cel import types
 from control_plane.lib.cel.types import Type
 
 #: The inferred types, by parameter name.
-Mapping = dict[str, Type]
+type Mapping = dict[str, Type]
 _NULLABLE = frozenset(("opaque", "struct", "timestamp", "duration"))
 _WILDCARD_KINDS = frozenset(("dyn", "error"))
 _STRUCTURED = frozenset(("list", "map", "opaque"))

@@ -6,8 +6,6 @@ JSON values use dict, list, str, int (64 bits), float, bool and None. Bytes are 
 Source: cel-go common/types (timestamp.go, duration.go, optional.go, ...), Go's time package for the texts.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import re

@@ -8,8 +8,6 @@
 Older backups, which are a bare datastore file, can be read too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io
@@ -126,7 +124,7 @@ def has_keys(path: Path) -> bool:
     try:
         with tarfile.open(path, mode="r:") as tar:
             return _KEYS in tar.getnames()
-    except (OSError, tarfile.TarError):
+    except OSError, tarfile.TarError:
         return False
 
 

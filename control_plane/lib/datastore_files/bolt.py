@@ -3,8 +3,6 @@
 Source: go.etcd.io/bbolt (page.go, node.go), etcd server/storage/mvcc (revision.go), api/mvccpb/kv.proto.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

@@ -6,8 +6,6 @@ cannot be decrypted.
 Source: k8s.io/apiserver/pkg/storage/value/encrypt/{aes,secretbox,identity}.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Protocol
 

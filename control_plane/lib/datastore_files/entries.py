@@ -1,7 +1,5 @@
 """The newest value of every key in a datastore's file: an etcd snapshot, or a copy of the embedded store."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterable, Iterator
@@ -19,7 +17,7 @@ SELECT key, value FROM changes WHERE revision IN (SELECT MAX(revision) FROM chan
 AND deleted = 0 ORDER BY revision
 """
 
-Entries = Iterable[tuple[str, bytes]]
+type Entries = Iterable[tuple[str, bytes]]
 """Keys and values in revision order. Each iteration rereads the file, which may not fit in memory."""
 
 

@@ -1,7 +1,5 @@
 """Tells datastores apart. One that was lost and started empty has another history; a restored one has not."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ Values that a KMS plugin encrypted cannot be read here.
 Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """What `cluster-backup --list` tells the installer, and the files with which that asks for a run."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The ConfigMap that records the last backup."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Final
 

@@ -5,8 +5,6 @@ backup, a hidden marker file has the ID of its datastore's history in its name. 
 also with credentials that cannot read backups.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """Keeps backups from filling a disk, which is usually the datastore's too."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections.abc import Sequence

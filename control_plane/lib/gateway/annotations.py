@@ -9,8 +9,6 @@ Source: the annotation references of ingress-nginx, NGINX Ingress Controller, AP
 in ``CONTROLLERS``.
 """
 
-from __future__ import annotations
-
 import enum
 import fnmatch
 import functools

@@ -1,7 +1,5 @@
 """Restricts an ``auth-url`` to the Services of its namespace and to the administrator's list; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ Retries and session persistence exist only in the experimental channel of the Ga
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and shared_types.go; GEP-1731, GEP-1619.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

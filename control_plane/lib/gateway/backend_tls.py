@@ -6,8 +6,6 @@ are not affected.
 Source: sigs.k8s.io/gateway-api, apis/v1/backendtlspolicy_types.go and policy_types.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -6,16 +6,12 @@ namespaces that use the most lose objects first, so that a small one is never cr
 short of memory applies the same rules to a percentage of the cluster's budget.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from control_plane.api.meta import Object
 from control_plane.lib.gateway import limits
-
-Key = TypeVar("Key", bound=Hashable)
 
 # What the parts of a configuration count as, besides their text. They stand for HAProxy's memory,
 # and for files the time to look them up, which grows with the square of their number.
@@ -42,7 +38,7 @@ class Budget(NamedTuple):
     percent: int = 100
 
 
-class Demand(NamedTuple, Generic[Key]):
+class Demand[Key: Hashable](NamedTuple):
     """What an object needs. Each part in ``shared`` counts once, however many objects need it."""
 
     key: Key
@@ -78,7 +74,7 @@ def certificate_size(secret: Object | None) -> int:
     return CERTIFICATE_BYTES + sum(len(data.get(name) or "") for name in ("tls.crt", "ca.crt", "ca.crl"))
 
 
-def over_budget(demands: Iterable[Demand[Key]], budget: Budget) -> dict[Key, str]:
+def over_budget[Key: Hashable](demands: Iterable[Demand[Key]], budget: Budget) -> dict[Key, str]:
     """Returns the objects that do not fit, each with the reason. ``demands`` has the oldest first."""
     refusals: dict[Key, str] = {}
     used: Counter[str] = Counter()
@@ -111,7 +107,7 @@ def over_budget(demands: Iterable[Demand[Key]], budget: Budget) -> dict[Key, str
     return refusals
 
 
-def _additional_amount(demand: Demand[Key], counted: set[Hashable]) -> int:
+def _additional_amount[Key: Hashable](demand: Demand[Key], counted: set[Hashable]) -> int:
     return demand.own + sum(size for part, size in demand.shared.items() if part not in counted)
 
 

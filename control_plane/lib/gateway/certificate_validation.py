@@ -1,7 +1,5 @@
 """Validates certificates from Secrets and ConfigMaps, and converts them to PEM for HAProxy."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import functools
@@ -48,7 +46,7 @@ def certificate_host_names(pem: bytes) -> tuple[str, ...]:
         for extension in certificate_names.extensions_of(leaf):
             if isinstance(extension.value, x509.SubjectAlternativeName):
                 names += extension.value.get_values_for_type(x509.DNSName)
-    except (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return ()
     return tuple(dict.fromkeys(name.lower() for name in names))
 

@@ -7,8 +7,6 @@ constraint.
 Source: RFC 5280, 4.2.1.9; OpenSSL's SSL_CTX_set_verify_depth, which NGINX calls.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import TYPE_CHECKING
 

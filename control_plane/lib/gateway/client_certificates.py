@@ -6,8 +6,6 @@ certificates cannot be loaded is not served.
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go (FrontendTLSConfig); GEP-91.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of

@@ -4,8 +4,6 @@ Without them, its requests would go to a shorter path of the host, which is ofte
 the protection. The routes contain only short literal text, so that HAProxy cannot reject them in turn.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

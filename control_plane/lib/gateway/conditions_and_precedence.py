@@ -1,7 +1,5 @@
 """The condition type and the conflict order that all Gateway API objects share."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api.meta import Object, namespace_of
@@ -15,7 +13,7 @@ class ConditionState(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-States = dict[str, ConditionState]
+type States = dict[str, ConditionState]
 """Conditions by type."""
 
 

@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go (HTTPCORSFilter); fetch.spec.whatwg.org, 3.2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from control_plane.api.meta import Object

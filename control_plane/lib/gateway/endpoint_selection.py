@@ -1,7 +1,5 @@
 """Resolves a Service port to its endpoints."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 
@@ -81,7 +79,7 @@ def _slice_port_number(item: Object, name: str) -> int:
     return 0
 
 
-SlicesOf = Callable[[str, str], Iterable[Object]]
+type SlicesOf = Callable[[str, str], Iterable[Object]]
 """The EndpointSlices of a Service, by its namespace and name."""
 
 

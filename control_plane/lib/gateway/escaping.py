@@ -1,7 +1,5 @@
 """Percent-encodes user input so that it is safe in HAProxy's configuration."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from control_plane.lib.gateway import limits

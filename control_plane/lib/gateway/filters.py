@@ -1,7 +1,5 @@
 """Translates route filters into HAProxy directives."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from urllib.parse import quote

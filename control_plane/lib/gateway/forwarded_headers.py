@@ -3,8 +3,6 @@
 CGI, WSGI, Rack and PHP read ``X_Real_IP`` as ``X-Real-IP``, and PHP also ``X.Real.IP``.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Compiles Gateways and their routes into the routing model, and computes their status."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -59,7 +57,7 @@ LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 _OPAQUE = ("TLSRoute", "TCPRoute")
 """Route kinds that forward byte streams. BackendTLSPolicies apply only if the listener terminates TLS."""
 _STREAMS = ("passthrough", "terminate", "tcp")
-_Variant = tuple[bool, str]
+type _Variant = tuple[bool, str]
 """Whether BackendTLSPolicies apply to a route, and the client certificate for its backends."""
 
 

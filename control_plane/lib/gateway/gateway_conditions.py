@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go (GatewayConditionType and its reasons).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Decides which certificate serves each server name on the HTTPS port of Ingresses; pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.lib.gateway import host_ownership, hosts, server_names

@@ -1,7 +1,5 @@
 """Collects the host names that Ingresses, listeners and routes claim, in the order of their claims; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ An object's age does not say when it got a host, because it can be edited. So th
 the owners in an annotation of their Namespaces, which tenants cannot change, and records come first.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping

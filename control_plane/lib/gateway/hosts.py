@@ -1,7 +1,5 @@
 """Matches listener and route hostnames: exact names, ``*.`` wildcards and ``ANY``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ paths of a less specific host, ``ImplementationSpecific`` means ``Prefix``, and 
 redirect to HTTPS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Applies the ``proxy-ssl-`` annotations: how TLS connections to a backend are verified; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

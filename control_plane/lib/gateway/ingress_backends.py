@@ -3,8 +3,6 @@
 An Ingress whose protections cannot be enforced gets the backend that returns 403.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Estimates what Ingresses add to HAProxy's configuration, before it is built; pure."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
@@ -14,6 +12,7 @@ from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, na
 from control_plane.lib.gateway import budget, closed_paths
 from control_plane.lib.gateway.model import ANY, Backend
 from control_plane.lib.gateway.nginx import directives, options
+from control_plane.lib.gateway.nginx.options import Options
 from control_plane.lib.gateway.nginx.output import Output
 
 #: The frontends' rules for a canary or a default backend, without the values that they compare.
@@ -33,7 +32,7 @@ class Admission(NamedTuple):
 class _Annotations(NamedTuple):
     """What annotations add to each backend of the Ingress, to each backend of its hosts, and only once."""
 
-    options: options.Options
+    options: Options
     backend_bytes: int = 0
     host_bytes: int = 0
     file_bytes: int = 0

@@ -1,7 +1,5 @@
 """Reads the cluster-wide Ingress settings from the annotations of this controller's IngressClasses; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

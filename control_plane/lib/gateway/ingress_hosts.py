@@ -3,8 +3,6 @@
 They restrict the paths of the Ingress's own namespace. If they cannot be enforced, those paths fail closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Applies ``ssl-passthrough``; pure. An Ingress that cannot have it fails closed, and is never decrypted."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api.meta import Object, key_of, namespace_of

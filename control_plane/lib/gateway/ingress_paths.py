@@ -1,7 +1,5 @@
 """Decides what each path of an Ingress matches: an exact path, a prefix or a regular expression; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Selects the Ingresses to compile and the Secrets to watch, within the limits and budgets; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ A host gets a certificate of its own namespace if there is one. Otherwise it get
 wildcard or belongs to another Ingress with a rule for the host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/listenerset_types.go; GEP-1713.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec

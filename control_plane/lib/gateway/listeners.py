@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go and listenerset_types.go.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal
@@ -21,7 +19,7 @@ from control_plane.lib.gateway.kinds import GROUP
 from control_plane.lib.gateway.model import ANY, ClientValidation
 from control_plane.lib.gateway.references import Owner, Problem, References
 
-Protocol = Literal["http", "https", "passthrough", "terminate", "tcp"]
+type Protocol = Literal["http", "https", "passthrough", "terminate", "tcp"]
 _PROTOCOLS: dict[tuple[str, str], tuple[Protocol, tuple[str, ...]]] = {
     ("HTTP", ""): ("http", ("HTTPRoute", "GRPCRoute")),
     ("HTTPS", "Terminate"): ("https", ("HTTPRoute", "GRPCRoute")),

@@ -5,8 +5,6 @@ So the worst case of each pattern is estimated as a polynomial in the subject's 
 lookup together decide how long a subject may be. Ordinary patterns are linear, and allow any length.
 """
 
-from __future__ import annotations
-
 import bisect
 import re
 import string

@@ -6,8 +6,6 @@ whole body must fit into a buffer. The script uses a plain socket, because HAPro
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go (HTTPRequestMirrorFilter); HAProxy's Lua API 2.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The routing model, which is the same for Ingresses and Gateways."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, NamedTuple
@@ -37,7 +35,7 @@ class Endpoint(msgspec.Struct, frozen=True, order=True):
     port: int
 
 
-Protocol = Literal["http", "h2c", "h2", "https", "tcp"]
+type Protocol = Literal["http", "h2c", "h2", "https", "tcp"]
 
 
 class Tls(msgspec.Struct, frozen=True):

@@ -5,8 +5,6 @@ depend on getting it as it was sent. A path is therefore forwarded unchanged, an
 lead to the same backend. Servlet containers such as Tomcat also drop the ``;parameters`` of each segment.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote, unquote_to_bytes

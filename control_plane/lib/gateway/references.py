@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1beta1/referencegrant_types.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ An invalid pattern would make HAProxy reject every new configuration, so anythin
 subset has literals, classes, groups, alternation, repetition and a leading ``(?i)``.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 

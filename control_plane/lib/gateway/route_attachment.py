@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/shared_types.go (ParentReference, RouteConditionReason).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Estimates what listeners and routes add to HAProxy's configuration, before it is built; pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import NamedTuple

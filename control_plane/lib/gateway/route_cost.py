@@ -1,7 +1,5 @@
 """Decides how long a path, query or header the matches of routes can be tried on; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

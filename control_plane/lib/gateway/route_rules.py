@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and grpcroute_types.go, precedence included.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator, Sequence
@@ -22,7 +20,7 @@ _EXACT, _PATTERN, _PREFIX = range(3)
 """The precedence of path match types. Upstream does not specify it for regular expressions."""
 _HIGHEST_RANK = -2
 """Ranks before a match with or without a method."""
-_ParsedMatch = tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]
+type _ParsedMatch = tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]
 """A match's path, whether it is a prefix, its other conditions and its precedence."""
 _ANY_NAME = "[^/]+"
 INVALID_BACKEND = Backend("_invalid", lines=("http-request return status 500",))

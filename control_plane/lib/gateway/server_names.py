@@ -4,8 +4,6 @@ If several certificates are listed for a name, HAProxy chooses by key type, and 
 to a wildcard. One namespace could so replace another's certificate without serving the host.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 
@@ -20,7 +18,7 @@ from control_plane.lib.gateway.model import ANY, Frontend, Plan, certificate_nam
 PLACEHOLDER_SERVER_NAME = "kubeforge.invalid"
 _NAMES_PER_LINE = 50
 
-Entries = list[tuple[str, str]]
+type Entries = list[tuple[str, str]]
 """Pairs of a certificate's file name and a server name."""
 
 

@@ -6,8 +6,6 @@ for backends all see the same address.
 Source: HAProxy's doc/proxy-protocol.txt, and NGINX's ``real_ip_recursive``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Arranges the matches of a port's routes by host and path; pure."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator, Mapping
 

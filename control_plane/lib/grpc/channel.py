@@ -4,8 +4,6 @@ If the server is unreachable, a call fails with UNAVAILABLE and is not retried. 
 cancels it on the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math
@@ -26,7 +24,7 @@ CONNECT_TIMEOUT = 5.0
 #: TCP closes the connection if sent data stays unacknowledged for this long.
 _DEAD_PEER_MS = 15_000
 
-Metadata = tuple[tuple[str, str], ...]
+type Metadata = tuple[tuple[str, str], ...]
 
 
 def client_context(ca: bytes | None, certificate_file: str = "", key_file: str = "") -> ssl.SSLContext:

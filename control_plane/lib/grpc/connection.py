@@ -7,8 +7,6 @@ unbounded memory.
 Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import deque
@@ -109,7 +107,7 @@ _CLIENT_PREFACE = (
 )
 
 
-CloseCallback = Callable[["Connection"], None]
+type CloseCallback = Callable[["Connection"], None]
 
 
 class Connection(asyncio.Protocol):

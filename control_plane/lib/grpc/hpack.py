@@ -7,14 +7,12 @@ whose tables would take 4 MB per process.
 Source: RFC 7541.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 from functools import lru_cache
 
 from control_plane.api import memo
 
-Headers = tuple[tuple[str, str], ...]
+type Headers = tuple[tuple[str, str], ...]
 
 _STATIC = (
     ":authority|:method GET|:method POST|:path /|:path /index.html|:scheme http|:scheme https|"
@@ -191,9 +189,7 @@ class Decoder:
             pass
         return tuple(fields)
 
-    def decode_incrementally(
-        self, block: bytes, fields: list[tuple[str, str]]
-    ) -> Generator[None, None, None]:
+    def decode_incrementally(self, block: bytes, fields: list[tuple[str, str]]) -> Generator[None]:
         """Decodes into ``fields``, and yields now and then so that the caller can let other work run."""
         offset = total = resizes = 0
         pause_offset, end = STEP_BYTES, len(block)

@@ -3,18 +3,12 @@
 Source: github.com/grpc/grpc-go rpc_util.go (recv).
 """
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from google.protobuf.message import DecodeError, Message
 
 from control_plane.lib.grpc.status import Code, RpcError
 
-_Message = TypeVar("_Message", bound=Message)
 
-
-def decode(kind: type[_Message], data: bytes) -> _Message:
+def decode[T: Message](kind: type[T], data: bytes) -> T:
     """Decodes a message. Raises: RpcError if it is malformed."""
     try:
         return kind.FromString(data)

@@ -3,8 +3,6 @@
 Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -20,9 +18,9 @@ from control_plane.lib.grpc.status import Code, RpcError
 
 log = logging.getLogger(__name__)
 
-Method = Callable[[bytes], Awaitable[bytes]]
+type Method = Callable[[bytes], Awaitable[bytes]]
 """A unary handler. Exceptions other than RpcError are reported as UNKNOWN."""
-Stream = Callable[[bytes], AsyncGenerator[bytes]]
+type Stream = Callable[[bytes], AsyncGenerator[bytes]]
 """A server-streaming handler, which is closed when the client disconnects."""
 _MESSAGE_LIMIT: Final = 4 << 20
 _BLOCK_LIMIT: Final = 1 << 16

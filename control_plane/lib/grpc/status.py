@@ -3,8 +3,6 @@
 Source: github.com/grpc/grpc doc/statuscodes.md, doc/PROTOCOL-HTTP2.md, doc/http-grpc-status-mapping.md.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -7,14 +7,11 @@ component's failover time.
 Source: RFC 9112.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TypeVar
 
 from multidict import CIMultiDict
 
@@ -42,8 +39,7 @@ _IDEMPOTENT = frozenset(("GET", "HEAD", "OPTIONS"))
 
 Headers = CIMultiDict[str]
 #: Connects a protocol without the network. Raises OSError.
-Dial = Callable[[asyncio.Protocol], None]
-ProtocolT = TypeVar("ProtocolT", bound=sockets.Abortable)
+type Dial = Callable[[asyncio.Protocol], None]
 
 
 class _StaleConnectionError(ConnectionBroken):
@@ -215,7 +211,9 @@ class Pool:
             return connection
         return await self.connect(Connection, self._tls_context)
 
-    async def connect(self, factory: Callable[[], ProtocolT], tls: ssl.SSLContext | None) -> ProtocolT:
+    async def connect[ProtocolT: sockets.Abortable](
+        self, factory: Callable[[], ProtocolT], tls: ssl.SSLContext | None
+    ) -> ProtocolT:
         """A connection of any protocol to the same server, which the caller closes. Raises: OSError."""
         loop = asyncio.get_running_loop()
         addresses = await sockets.resolve(self._host, self._port)
@@ -241,7 +239,7 @@ class Pool:
         finally:
             del problem  # Its traceback refers to this frame.
 
-    async def _handshake(
+    async def _handshake[ProtocolT: sockets.Abortable](
         self, factory: Callable[[], ProtocolT], raw: socket.socket, tls: ssl.SSLContext | None
     ) -> ProtocolT:
         name, timeout = self._server_name if tls is not None else None, self._handshake_timeout

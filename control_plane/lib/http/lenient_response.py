@@ -7,8 +7,6 @@ messages of errors are Go's.
 Source: RFC 9112, Go's net/http (ReadResponse) and net/textproto.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator
 from typing import Final
@@ -97,7 +95,7 @@ class ResponseParser:
         self._steps.close()
 
     # Each of these generators yields when it needs more bytes.
-    def _parse(self) -> Generator[None, None, None]:
+    def _parse(self) -> Generator[None]:
         while True:
             version, status, reason = _parse_status_line((yield from self._read_head_line()))
             fields = yield from self._read_fields()
@@ -113,7 +111,7 @@ class ResponseParser:
         else:
             yield from self._read_body(length)
 
-    def _wait_for_bytes(self, message: str = _UNEXPECTED_END) -> Generator[None, None, None]:
+    def _wait_for_bytes(self, message: str = _UNEXPECTED_END) -> Generator[None]:
         if self._has_ended:
             raise MalformedResponse(message)
         yield
@@ -147,7 +145,7 @@ class ResponseParser:
             folded_lines[-1].append(line.strip(_BLANKS))
         return tuple(_parse_field(b" ".join(parts)) for parts in folded_lines)
 
-    def _read_body(self, length: int | None) -> Generator[None, None, None]:
+    def _read_body(self, length: int | None) -> Generator[None]:
         """Reads ``length`` bytes, or up to the end of the connection."""
         while length is None:
             self.body += self._take(len(self.unparsed))
@@ -162,7 +160,7 @@ class ResponseParser:
                 return
             yield from self._wait_for_bytes()
 
-    def _read_chunks(self) -> Generator[None, None, None]:
+    def _read_chunks(self) -> Generator[None]:
         while True:
             while not (size := self.unparsed.find(b"\n", 0, _CHUNK_LINE_BYTES) + 1):
                 if len(self.unparsed) >= _CHUNK_LINE_BYTES:

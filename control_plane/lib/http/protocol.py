@@ -7,8 +7,6 @@ parser that accepts what Go's client does starts over, and the connection is not
 Source: RFC 9112.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import copy
@@ -110,7 +108,7 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
         """Returns the comma-separated values of the header with this lower-case name."""
         return ", ".join(value for key, value in self.header_fields if key.lower() == name)
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yields the body as it arrives."""
         while True:
             while self._chunks:

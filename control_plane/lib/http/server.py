@@ -4,8 +4,6 @@ A handler gets a complete request and returns a response, which may be streamed 
 Parsing, backpressure, header limits and TLS handshakes are those of ``core``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -86,7 +84,7 @@ class Response:
 
     def __init__(
         self,
-        body: bytes | AsyncGenerator[bytes, None] = b"",
+        body: bytes | AsyncGenerator[bytes] = b"",
         status: int = 200,
         content_type: str = _TEXT,
         headers: Iterable[tuple[str, str]] = (),
@@ -115,7 +113,7 @@ def json_response(body: Any, status: int = 200, headers: Iterable[tuple[str, str
     return Response(json.dumps(body, separators=(",", ":")).encode(), status, _JSON, headers)
 
 
-Handler = Callable[[Request], Awaitable[Response]]
+type Handler = Callable[[Request], Awaitable[Response]]
 
 
 def listen_host(host: str) -> str | None:
@@ -304,9 +302,7 @@ async def _send_response(request: core.Request, response: Response) -> messages.
     return None
 
 
-async def _stream_response(
-    request: core.Request, response: Response, body: AsyncGenerator[bytes, None]
-) -> None:
+async def _stream_response(request: core.Request, response: Response, body: AsyncGenerator[bytes]) -> None:
     async with contextlib.aclosing(body):
         stream = request.start(response.status, response.content_type, response.headers)
         if request.method == "HEAD":

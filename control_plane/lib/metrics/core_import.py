@@ -5,8 +5,6 @@ The package's ``__init__`` imports them, so it runs only if something asks for a
 get the library as it is.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import sys

@@ -4,8 +4,6 @@ prometheus_client's own histogram takes two locks for each observation, and buil
 when it is collected. Here an observation updates two numbers, and collecting copies one list per series.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import accumulate

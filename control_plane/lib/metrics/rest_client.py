@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/metrics/prometheus/restclient.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: k8s.io/component-base/metrics/prometheus/workqueue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: the API reference of Amazon S3 (PutObject, GetObject, ListObjectsV2, DeleteObject, multipart upload).
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import functools
@@ -16,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree
 
@@ -34,7 +32,6 @@ _RETRY_DELAYS: Final = (1.0, 5.0)
 """Seconds before the second try and the third."""
 _ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[\w.=-]+)*)/?")
 _AWS_REGION: Final = re.compile(r"[a-z]+(-[a-z]+)+-\d+")
-_ResultT = TypeVar("_ResultT")
 
 
 class StoreError(Exception):
@@ -228,7 +225,7 @@ class Bucket:
 
         return self._retry(attempt_request)
 
-    def _retry(self, operation: Callable[[], _ResultT]) -> _ResultT:
+    def _retry[ResultT](self, operation: Callable[[], ResultT]) -> ResultT:
         for pause_seconds in (*_RETRY_DELAYS, None):
             try:
                 return operation()

@@ -3,8 +3,6 @@
 Source: docs.aws.amazon.com/AWSEC2/latest/UserGuide/instance-metadata-security-credentials.html (IMDSv2).
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Finds and replaces the certificates in `/etc/kubernetes` or its copy on the admin host."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 from collections.abc import Iterator
@@ -78,7 +76,7 @@ def client_certificate_path(kubeconfig: Path) -> Path | None:
     try:
         user = yaml_merges.safe_load(kubeconfig.read_text())["users"][0]["user"]
         return Path(kubeconfig.parent, user["client-certificate"])
-    except (OSError, yaml.YAMLError, KeyError, IndexError, TypeError, ValueError):
+    except OSError, yaml.YAMLError, KeyError, IndexError, TypeError, ValueError:
         return None
 
 
@@ -90,5 +88,5 @@ def client_pair_from_kubeconfig(text: str) -> certificates.Pair | None:
         return certificates.Pair(
             base64.b64decode(user["client-certificate-data"]), base64.b64decode(user["client-key-data"])
         )
-    except (yaml.YAMLError, KeyError, IndexError, TypeError, ValueError):
+    except yaml.YAMLError, KeyError, IndexError, TypeError, ValueError:
         return None

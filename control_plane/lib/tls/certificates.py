@@ -6,8 +6,6 @@ an argument.
 Source: RFC 5280; kubeadm's app/util/pkiutil for the usages each certificate carries.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from typing import Literal
@@ -22,8 +20,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control_plane.api import certificate_names
 
-PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
-Usage = Literal["server", "client"]
+type PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+type Usage = Literal["server", "client"]
 CLOCK_SKEW = datetime.timedelta(minutes=5)
 _USAGES = {"server": ExtendedKeyUsageOID.SERVER_AUTH, "client": ExtendedKeyUsageOID.CLIENT_AUTH}
 
@@ -301,7 +299,7 @@ def is_valid_at(certificate: x509.Certificate, now: datetime.datetime) -> bool:
 def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(ca)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """Loads in-memory certificates and keys into ``ssl``, which reads them only from files."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import sys

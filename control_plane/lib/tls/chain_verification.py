@@ -18,8 +18,6 @@ Source: RFC 5280 section 6, k8s.io/apiserver/pkg/authentication/request/x509 (De
 pkg/server/dynamiccertificates, crypto/x509 verify.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os
@@ -164,7 +162,7 @@ def _is_signed_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
         if digest is not None and not isinstance(digest, _DIGESTS):
             return False
         certificate.verify_directly_issued_by(ca)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 
@@ -207,7 +205,7 @@ class CertificateAuthorities:
             stat = os.stat(self._bundle_path)
             if (stat.st_mtime_ns, stat.st_ino) != self._bundle_file_stamp:
                 self._load_bundle_file()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             # The file is being replaced. Keep the previous certificates until the next check.
             return
 

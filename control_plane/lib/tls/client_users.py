@@ -5,8 +5,6 @@ Importing this module does not load ``cryptography``. A component loads it with 
 Source: k8s.io/apiserver/pkg/authentication/request/x509 (CommonNameUserConversion), request/headerrequest.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

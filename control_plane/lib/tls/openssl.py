@@ -7,8 +7,6 @@ keep the system's defaults.
 Source: SSL_CTX_set1_groups_list(3), SSL_CTX_set_mode(3), Modules/_ssl.c (PySSLContext).
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import ssl
@@ -74,7 +72,7 @@ def load_library() -> ctypes.CDLL | None:
             context.verify_mode = mode
             if openssl.SSL_CTX_get_verify_mode(ssl_ctx_pointer(context)) != expected_value:
                 return None
-    except (OSError, AttributeError, ValueError):
+    except OSError, AttributeError, ValueError:
         return None
     return openssl
 

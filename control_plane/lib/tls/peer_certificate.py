@@ -1,7 +1,5 @@
 """Extracts the certificates that a TLS client presented."""
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 

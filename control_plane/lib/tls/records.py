@@ -1,7 +1,5 @@
 """Lowers the cost of each TLS record, for connections that carry lists, logs or exec streams."""
 
-from __future__ import annotations
-
 import operator
 import ssl
 from typing import Final

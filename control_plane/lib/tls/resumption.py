@@ -4,8 +4,6 @@ Only the server process that issued a session can resume it, and offering one in
 quarter of a handshake. So a session is offered while its connection exists, and until it is declined.
 """
 
-from __future__ import annotations
-
 import ssl
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """Verifies the signature of a certificate signing request as Go's crypto/x509 does."""
 
-from __future__ import annotations
-
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -21,6 +19,6 @@ def has_valid_signature(request: x509.CertificateSigningRequest) -> bool:
             key.verify(signature, signed_bytes, ec.ECDSA(algorithm))
         else:
             return False
-    except (InvalidSignature, UnsupportedAlgorithm):
+    except InvalidSignature, UnsupportedAlgorithm:
         return False
     return True

@@ -1,7 +1,5 @@
 """TLS client verification that accepts the certificates that Go accepts."""
 
-from __future__ import annotations
-
 import os
 import ssl
 

@@ -4,8 +4,6 @@ The key file has one key on each line. The first is for new repositories, and th
 clusters whose copies were restored. A node gets only the passwords of its own volumes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import secrets

@@ -4,8 +4,6 @@ The installer sends one request to ``PROGRAM --request`` over SSH, and reads one
 be repeated after an interruption.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

@@ -1,10 +1,8 @@
 """The record of a volume's copy, and the annotations that control and summarize backups; pure."""
 
-from __future__ import annotations
-
 import datetime
 import re
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -28,9 +26,8 @@ Name = Annotated[str, msgspec.Meta(pattern=r"\A[\w.+-]{0,253}\Z")]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 Time = Annotated[datetime.datetime, msgspec.Meta(tz=True)]
-Consistency = Literal["live", "paused", "idle"]
+type Consistency = Literal["live", "paused", "idle"]
 """Whether pods could write during the copy, were frozen, or did not have the volume mounted."""
-_RecordT = TypeVar("_RecordT")
 
 
 class Claim(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,7 +83,7 @@ def _require_plausible(time: datetime.datetime) -> None:
         raise ValueError(f"the year {time.year} is out of range")
 
 
-def decode(text: bytes | str, record_type: type[_RecordT]) -> _RecordT:
+def decode[RecordT](text: bytes | str, record_type: type[RecordT]) -> RecordT:
     """Decodes JSON that a node may have written.
 
     Raises: msgspec.DecodeError, and nothing else.
@@ -158,7 +155,7 @@ def failure_of(pv: meta.Object) -> Failure | None:
     return _decode_annotation(pv, FAILURE, Failure)
 
 
-def _decode_annotation(pv: meta.Object, key: str, record_type: type[_RecordT]) -> _RecordT | None:
+def _decode_annotation[RecordT](pv: meta.Object, key: str, record_type: type[RecordT]) -> RecordT | None:
     """A node can annotate a volume that it creates. What is malformed counts as no record."""
     try:
         return decode(meta.annotations_of(pv).get(key, ""), record_type)

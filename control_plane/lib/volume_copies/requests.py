@@ -1,7 +1,5 @@
 """Answers one request of the installer, on standard input and output."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

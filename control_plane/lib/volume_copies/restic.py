@@ -3,8 +3,6 @@
 Source: restic.readthedocs.io, "Scripting" and "REST Backend".
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

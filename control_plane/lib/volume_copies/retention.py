@@ -1,7 +1,5 @@
 """Decides which copies of a volume have expired, and when the next one is overdue; pure."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from typing import Final

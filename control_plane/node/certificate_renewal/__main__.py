@@ -1,7 +1,5 @@
 """Entry point: ``python -m control_plane.node.certificate_renewal --renew-before=2592000``."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import datetime
@@ -84,7 +82,7 @@ async def _wait_for_api_server(client: Client) -> None:
     while True:
         try:
             await client.get(NAMESPACES, "kube-system")
-        except (StatusError, Unavailable):
+        except StatusError, Unavailable:
             await asyncio.sleep(1.0)
         else:
             return

@@ -4,8 +4,6 @@ Run it as ``python -m control_plane.node.certificate_renewal.kubelet``. The kube
 when it restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -7,8 +7,6 @@ If the machine's name was used before, the API rejects its node's certificates t
 ``revoked_until``, in POSIX seconds. None of those is signed under a clock that is earlier.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -21,7 +19,7 @@ from control_plane.lib.tls import certificate_files, certificates
 from control_plane.node.kubelet.certificates import tls_bootstrap
 
 CA_PATHS = ("pki/ca", "pki/etcd/ca", "pki/front-proxy-ca")
-RequestCertificate = Callable[[certificates.Subject, certificates.PrivateKey], Awaitable[bytes]]
+type RequestCertificate = Callable[[certificates.Subject, certificates.PrivateKey], Awaitable[bytes]]
 """Gets a client certificate signed remotely."""
 
 

@@ -4,8 +4,6 @@ etcd is not included, because it reloads its certificates for each connection. N
 run finishes the work of an interrupted one.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ It reads a CredentialProviderRequest on stdin and writes the response to stdout.
 Source: KEP-2133.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 
@@ -25,7 +23,7 @@ def main() -> int:
         log_in = registries.BY_CLOUD[cloud]
         request = json.load(sys.stdin)
         version, host = request["apiVersion"], str(request["image"]).partition("/")[0]
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         clouds = "|".join(registries.BY_CLOUD)
         print(f"Usage: {_NAME} {clouds}, with the kubelet's request on stdin", file=sys.stderr)
         return 2

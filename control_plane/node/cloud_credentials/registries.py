@@ -6,8 +6,6 @@ Sources: ECR's GetAuthorizationToken; Artifact Registry's access tokens; github.
 docs/AAD-OAuth.md.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

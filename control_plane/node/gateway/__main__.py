@@ -1,7 +1,5 @@
 """Entry point of gateway, which configures the node's HAProxy from Ingresses and Gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

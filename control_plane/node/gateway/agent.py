@@ -4,8 +4,6 @@ A change of endpoints updates only the servers of their Service. Other changes c
 Until HAProxy has loaded the result, ``EndpointUpdater`` keeps the servers of the old configuration current.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -84,7 +82,7 @@ COMPILATIONS = CounterMetric(
     "kubeforge_gateway_compilations", "How often the gateway has compiled all Ingresses, Gateways and routes."
 )
 
-_Item = tuple[GroupVersionResource, Object]
+type _Item = tuple[GroupVersionResource, Object]
 
 
 class Agent:

@@ -1,7 +1,5 @@
 """Renders HAProxy's ``bind`` lines. ``*`` means all addresses, including IPv6 if it is available."""
 
-from __future__ import annotations
-
 import socket
 
 from control_plane.lib.gateway.model import ClientValidation

@@ -1,7 +1,5 @@
 """What the gateway's informers keep of each object, and how they index it."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object, annotations_of, labels_of, namespace_of
 from control_plane.lib.gateway import host_ownership
 

@@ -1,7 +1,5 @@
 """Renders the rules that choose among a path's backends by method, header, query and regular expression."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from control_plane.lib.gateway import match_cost, normalization, route_cost

@@ -1,7 +1,5 @@
 """Keeps a compiled plan and its files up to date with endpoints, without compiling it again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 
 import msgspec

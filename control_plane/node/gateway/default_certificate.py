@@ -3,8 +3,6 @@
 It is a separate program so that a gateway without certificates does not keep 10 MiB of libraries loaded.
 """
 
-from __future__ import annotations
-
 import datetime
 import sys
 

@@ -4,8 +4,6 @@ Compiling and validating one can take seconds, and the reload may have to wait f
 old configuration would send requests to pods that are gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence, Set

@@ -4,8 +4,6 @@ Map lookups route a request by host to a ``VirtualHost`` and then by path to a b
 for method, header and query matches, and for weighted splits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway import hosts, normalization, server_names

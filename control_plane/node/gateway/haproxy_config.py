@@ -5,8 +5,6 @@ backend. Servers are slots that are updated at run time as pods change. Only a n
 requires a reload.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re
@@ -32,7 +30,7 @@ SOURCES = "backend-sources.list"
 DEFAULT_CERTIFICATE = f"{ingress_certificates.SELF_SIGNED}.pem"
 _MIN_SLOTS = 4
 _REWRITE_BYTES = 5120
-Slots = Mapping[str, tuple[Endpoint | None, ...]]
+type Slots = Mapping[str, tuple[Endpoint | None, ...]]
 """The server slots of each backend."""
 
 

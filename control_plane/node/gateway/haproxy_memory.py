@@ -3,8 +3,6 @@
 Source: the kernel's filesystems/proc, admin-guide/cgroup-v2 and admin-guide/cgroup-v1/memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The symlink ``current`` points to the active files, from which HAProxy also star
 its generation in ``description``, so nothing has to survive a restart of the gateway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Renders the certificate and client CA of each server name on the HTTPS port of Ingresses; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway import host_certificates, hosts, server_names

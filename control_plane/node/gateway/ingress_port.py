@@ -1,7 +1,5 @@
 """Renders the TLS options and the passthrough frontend of the HTTPS port of Ingresses; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 It needs nothing but the installed files, so it also works after a restart, before anything is compiled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence, Set
 from typing import NamedTuple

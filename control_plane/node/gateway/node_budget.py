@@ -4,8 +4,6 @@ Refusing the whole configuration would let one namespace stop the changes of all
 costs only the largest namespaces their newest objects, and some of their endpoints.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -5,8 +5,6 @@ host has an owner, only the rules of its users count there. ``txn.users`` is an 
 owned wildcard or else `=`, and the namespaces, each followed by `|`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway import limits

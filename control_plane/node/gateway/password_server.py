@@ -1,7 +1,5 @@
 """Verifies basic authentication for HAProxy, on a Unix socket in the gateway's private directory."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections import Counter

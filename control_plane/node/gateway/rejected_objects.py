@@ -1,14 +1,9 @@
 """Finds the objects that make HAProxy reject a configuration, which one bad line is enough for."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
-async def find_rejected_objects(
+async def find_rejected_objects[Item](
     items: Sequence[Item],
     check: Callable[[Sequence[Item]], Awaitable[str]],
     postponed: Callable[[Item, Sequence[Item]], Sequence[Item]] = lambda rejected_item, unchecked_items: (),

@@ -1,7 +1,5 @@
 """Detects the ports on which other users' processes listen."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Entry point of kube-proxy: programs Service addresses into the kernel."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

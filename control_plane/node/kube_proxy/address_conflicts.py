@@ -6,8 +6,6 @@ claim it in advance as an external IP and intercept a future Service's traffic.
 Two Services have the same ClusterIP while the installer moves one of them. The alias then waits for it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 
@@ -20,7 +18,7 @@ from control_plane.node.kube_proxy.services import ServicePort
 log = logging.getLogger(__name__)
 
 #: Address ("" for the node's), protocol and port.
-Frontend = tuple[str, str, int]
+type Frontend = tuple[str, str, int]
 
 
 def _cluster_ip_frontend(port: ServicePort) -> Frontend:

@@ -6,8 +6,6 @@ section applies. As upstream, an empty value means the default.
 Source: k8s.io/kube-proxy/config/v1alpha1 (types.go), pkg/proxy/apis/config/v1alpha1/defaults.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

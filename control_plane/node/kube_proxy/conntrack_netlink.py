@@ -5,8 +5,6 @@
 Source: linux/netfilter/nfnetlink_conntrack.h.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

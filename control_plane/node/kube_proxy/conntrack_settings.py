@@ -3,8 +3,6 @@
 Source: pkg/proxy/conntrack/sysctls.go.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

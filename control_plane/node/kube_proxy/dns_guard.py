@@ -10,8 +10,6 @@ The table does not depend on the proxy mode. It exists only on such nodes, and o
 Source: Linux, net/netfilter/nf_nat_core.c (nf_nat_inet_fn); containernetworking/plugins, portmap.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import shutil
 from collections.abc import Collection, Iterable

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/topology.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort

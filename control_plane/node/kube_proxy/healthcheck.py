@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/healthcheck (proxier_health.go, service_health.go).
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time
@@ -25,7 +23,7 @@ log = logging.getLogger(__name__)
 
 _AUTOSCALER_TAINT = "ToBeDeletedByClusterAutoscaler"
 #: A Service, and the proxiers of its IP families.
-_Target = tuple[ObjectKey, tuple[Proxier, ...]]
+type _Target = tuple[ObjectKey, tuple[Proxier, ...]]
 
 
 def is_node_eligible(node: v1.Node | None) -> bool:

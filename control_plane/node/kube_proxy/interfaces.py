@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/ipvs/netlink_linux.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ An entry is an endpoint, address or source range of one port of a Service. Their
 small objects could otherwise become millions of rules on every node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """kube-proxy's own metrics, by upstream's names. Source: k8s.io/kubernetes/pkg/proxy/metrics."""
 
-from __future__ import annotations
-
 from prometheus_client import Counter, Gauge, Histogram
 
 from control_plane.lib.metrics.histogram import exponential_buckets

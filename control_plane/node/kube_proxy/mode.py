@@ -1,7 +1,5 @@
 """The interface that each proxy mode implements."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
@@ -13,8 +11,8 @@ from control_plane.node.kube_proxy.config import Settings
 from control_plane.node.kube_proxy.services import Backends, ServicePort
 
 #: A service port and its endpoints.
-Entry = tuple[ServicePort, Backends]
-Entries = Mapping[ObjectKey, tuple[Entry, ...]]
+type Entry = tuple[ServicePort, Backends]
+type Entries = Mapping[ObjectKey, tuple[Entry, ...]]
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/util/nodeport_addresses.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Collection
 

@@ -3,8 +3,6 @@
 Upstream always proxies both families. Waiting spares a single-stack cluster the second set of rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The cloud-controller-manager knows the ports of the cluster's services, but not 
 as an SSH server on an unusual port. DNAT would take their connections, so they are checked here at each sync.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import ipaddress

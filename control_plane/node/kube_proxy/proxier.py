@@ -7,8 +7,6 @@ survive both a full sync and a restart. Another mode's rules are removed once th
 Source: k8s.io/kubernetes/pkg/proxy/nftables/proxier.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

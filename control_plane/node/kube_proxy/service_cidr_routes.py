@@ -5,8 +5,6 @@ cannot connect to a ClusterIP. The route is never followed, because the destinat
 It exists only while no other route covers the CIDR.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

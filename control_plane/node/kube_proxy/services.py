@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy (serviceport.go, endpointslicecache.go).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

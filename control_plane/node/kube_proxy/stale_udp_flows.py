@@ -6,8 +6,6 @@ Services, so restarts and unrelated changes do not affect valid flows.
 Source: k8s.io/kubernetes/pkg/proxy/conntrack/cleanup.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re
@@ -22,9 +20,9 @@ from control_plane.node.kube_proxy.services import Backends, ServicePort
 log = logging.getLogger(__name__)
 
 #: An address with a port.
-Peer = tuple[str, int]
+type Peer = tuple[str, int]
 #: Maps each frontend to its serving endpoints.
-Frontends = dict[Peer, frozenset[Peer]]
+type Frontends = dict[Peer, frozenset[Peer]]
 
 #: Captures a flow's original destination, its reply tuple and the rest of its line.
 _FLOW: Final = re.compile(

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/healthcheck/proxy_health.go.
 """
 
-from __future__ import annotations
-
 #: One failure is normal after another program has deleted the rules. Each later attempt rewrites them all.
 _PERSISTENT_FAILURES = 3
 

@@ -1,7 +1,5 @@
 """Entry point: ``kubelet``, ``python -m control_plane.node.kubelet``."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/cgroup_manager_linux.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util
 

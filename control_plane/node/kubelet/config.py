@@ -3,8 +3,6 @@
 The schema is in ``control_plane.component_base.kubelet_configuration``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ an informer whose watch has failed.
 Source: kubernetes pkg/kubelet/util/manager/watch_based_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final
@@ -22,7 +20,7 @@ from control_plane.node.kubelet.volumes import payload
 _RESOURCES: Final = {"ConfigMap": resources.CONFIG_MAPS, "Secret": resources.SECRETS}
 _SYNC_SECONDS: Final = 10.0
 
-Reference = tuple[str, str, str]
+type Reference = tuple[str, str, str]
 """kind, namespace, name"""
 
 

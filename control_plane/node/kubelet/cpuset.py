@@ -1,12 +1,10 @@
 """CPU sets in the kernel's list format, such as ``0-3,8``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable
 
-CpuSet = frozenset[int]
+type CpuSet = frozenset[int]
 
 
 def parse(text: str) -> CpuSet:

@@ -6,8 +6,6 @@ when the container has run for 10 minutes, or when its image or resources change
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (doBackOff).
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

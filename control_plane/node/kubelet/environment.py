@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet_pods.go (makeEnvironmentVariables), pkg/kubelet/envvars/envvars.go.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections import ChainMap
@@ -28,9 +26,9 @@ class Environment(msgspec.Struct, frozen=True):
     skipped: tuple[str, ...] = ()
 
 
-Lookup = Callable[[str, str], meta.Object | None]
+type Lookup = Callable[[str, str], meta.Object | None]
 """(kind, name) -> the ConfigMap or Secret of the pod's namespace, None where there is none."""
-FileValue = Callable[[str, str, str], str]
+type FileValue = Callable[[str, str, str], str]
 """Reads a variable from an env file, given volume, path and key. A missing one is empty."""
 
 

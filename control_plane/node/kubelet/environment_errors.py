@@ -1,7 +1,5 @@
 """The error of environment variables and downward API values."""
 
-from __future__ import annotations
-
 
 class ContainerEnvError(Exception):
     """The environment cannot be built. The pod status shows the message as CreateContainerConfigError."""

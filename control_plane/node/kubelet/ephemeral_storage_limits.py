@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from control_plane.api import quantity, v1

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet.go (recorder, nodeRef), pkg/kubelet/container/helpers.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 

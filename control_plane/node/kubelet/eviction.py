@@ -6,8 +6,6 @@ grace period. Pods that exceed their local storage limits are evicted even witho
 Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

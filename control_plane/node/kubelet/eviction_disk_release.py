@@ -3,8 +3,6 @@
 A runtime can take minutes to delete a writable layer. Upstream waits for 30 seconds at most.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ The figures come from the pods' cgroups. With ``cgroupsPerQOS: false`` they come
 Source: kubernetes pkg/kubelet/stats/cri_stats_provider.go.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -18,7 +16,7 @@ from control_plane.node.kubelet.runtime import cgroups
 
 log = logging.getLogger(__name__)
 
-ListStats = Callable[[], Awaitable[Sequence[cri.ContainerStats]]]
+type ListStats = Callable[[], Awaitable[Sequence[cri.ContainerStats]]]
 
 
 class MemoryUsage:

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/eviction/helpers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from control_plane.api import meta, v1

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/eviction/{helpers,types}.go.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Checks the host's swap, cgroup version and kernel settings before the kubelet starts."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Final

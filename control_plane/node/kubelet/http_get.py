@@ -5,8 +5,6 @@ The request is therefore spelled as Go spells it, a response may precede it, and
 are worded as in Go, because alerts search events for texts like "connection refused".
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -21,7 +19,7 @@ from control_plane.lib import sockets
 from control_plane.lib.go_quote import go_quote
 from control_plane.lib.http import client, lenient_response, protocol
 
-Headers = Sequence[tuple[str, str]]
+type Headers = Sequence[tuple[str, str]]
 
 _REDIRECT_CODES: Final = frozenset((301, 302, 303, 307, 308))
 _CONNECT_ERRORS: Final = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)

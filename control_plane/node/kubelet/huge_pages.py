@@ -4,8 +4,6 @@ Source: kubernetes pkg/volume/emptydir/empty_dir.go, pkg/kubelet/kuberuntime/kub
 (GetHugepageLimitsFromResources), github.com/opencontainers/runc/libcontainer/cgroups (HugePageSizes).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from fractions import Fraction
 from typing import Final

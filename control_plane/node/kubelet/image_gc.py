@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/images/image_gc_manager.go, pkg/kubelet/kuberuntime/kuberuntime_gc.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable
 from datetime import datetime
@@ -22,7 +20,7 @@ log = logging.getLogger(__name__)
 _CONTAINER_SECONDS: Final = 60.0
 _IMAGE_GC_EVERY_PASSES: Final = 5
 
-RecordNode = Callable[[str, str, str], None]
+type RecordNode = Callable[[str, str, str], None]
 
 
 class GarbageCollector:

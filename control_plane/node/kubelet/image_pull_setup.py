@@ -1,7 +1,5 @@
 """Builds the components that pull images from the kubelet's settings."""
 
-from __future__ import annotations
-
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.options import Options

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/config/apiserver.go, pkg/kubelet/kubelet.go (NewMainKubelet).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -7,8 +7,6 @@ need no API server.
 Source: kubernetes pkg/kubelet/kubelet.go (NewMainKubelet, Run).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ own runtime, so it would start each pod a second time, on the same volumes.
 Usage: python -m control_plane.node.kubelet.leave_runtime OLD_ENDPOINT NEW_ENDPOINT
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 The limits of its HTTP ports are those of every small server, in ``control_plane.lib.http.server``.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 TERMINATION_MESSAGE_BYTES: Final = 4096

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/stats/cri_stats_provider.go, volume_stat_calculator.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

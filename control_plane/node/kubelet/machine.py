@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/nodestatus/setters.go, google/cadvisor machine/info.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -4,8 +4,6 @@ Source: KEP-2570, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux
 pkg/kubelet/cm/{helpers_linux,qos_container_manager_linux}.go.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Iterable
 from fractions import Fraction

@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/metrics/metrics.go, pkg/volume/util/metrics.go,
 k8s.io/client-go/util/certificate (certificate_manager's gauges).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

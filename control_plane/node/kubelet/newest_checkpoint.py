@@ -1,7 +1,5 @@
 """Chooses between this kubelet's checkpoint and that of upstream's, which may have run more recently."""
 
-from __future__ import annotations
-
 import os
 
 

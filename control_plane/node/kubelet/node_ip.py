@@ -1,7 +1,5 @@
 """Chooses the node's IP addresses."""
 
-from __future__ import annotations
-
 from control_plane.component_base.flags import UsageError
 from control_plane.node.kubelet import machine
 from control_plane.node.kubelet.options import Options

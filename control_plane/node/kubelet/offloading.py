@@ -3,17 +3,13 @@
 The threads here are separate from asyncio's default ones, which large volumes can occupy for minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from control_plane.lib import tasks
-
-T = TypeVar("T")
 
 _SLICE_SECONDS: Final = 0.005
 _THREADS: Final = ThreadPoolExecutor(2, "pod-work")
@@ -32,7 +28,7 @@ class Pacer:
             self._slice_end = time.monotonic() + _SLICE_SECONDS
 
 
-async def run_to_completion(call: Awaitable[T]) -> T:
+async def run_to_completion[T](call: Awaitable[T]) -> T:
     """Awaits ``call``, and delays a cancellation until it ends, so that no cleanup overtakes it."""
     task = tasks.start_awaited("uninterrupted-call", call)
     try:
@@ -43,7 +39,7 @@ async def run_to_completion(call: Awaitable[T]) -> T:
     return task.result()
 
 
-async def run_in_thread(function: Callable[[], T], *, bulk: bool = False) -> T:
+async def run_in_thread[T](function: Callable[[], T], *, bulk: bool = False) -> T:
     """Runs ``function`` in a thread. ``bulk`` work has its own queue, so that other pods never wait.
 
     A cancellation drops a call that is still queued, and waits for one that has begun.

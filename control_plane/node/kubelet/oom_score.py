@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/qos/policy.go.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Final
 

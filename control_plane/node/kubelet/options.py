@@ -3,8 +3,6 @@
 Source: kubernetes cmd/kubelet/app/options/options.go.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,6 +14,7 @@ from control_plane.api import v1, validation_names
 from control_plane.component_base import configfile, flags
 from control_plane.component_base.flag_tables import kubelet as command_line
 from control_plane.node.kubelet import config, cpuset
+from control_plane.node.kubelet.config import KubeletConfiguration
 from control_plane.node.kubelet.runtime import cgroups, provider_config
 
 log = logging.getLogger(__name__)
@@ -26,7 +25,7 @@ FLAGS: Final = command_line.FLAG_SET
 class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Everything a kubelet is started with."""
 
-    config: config.KubeletConfiguration
+    config: KubeletConfiguration
     node_name: str
     kubeconfig: str = ""
     bootstrap_kubeconfig: str = ""

@@ -7,8 +7,6 @@ kuberuntime_container.go (computeInitContainerActions), pkg/kubelet/container/he
 (ShouldContainerBeRestarted).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

@@ -6,8 +6,6 @@ result wakes the pod worker. Nothing is persisted, so all pods get new certifica
 Source: kubernetes pkg/kubelet/podcertificate/podcertificatemanager.go, KEP-4317.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging
@@ -39,7 +37,7 @@ _STATES: Final = Gauge(
     ["signer_name", "state"],
 )
 
-Record = Callable[[v1.Pod, str, str, str, str], None]
+type Record = Callable[[v1.Pod, str, str, str, str], None]
 
 
 class Credentials(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,8 +4,6 @@ Source: kubernetes pkg/api/v1/pod/util.go, pkg/kubelet/types/pod_update.go,
 pkg/apis/core/v1/helper/qos/qos.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, cast
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/projected/projected.go (collectData).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -5,8 +5,6 @@
 Usage: python -m control_plane.node.kubelet.remove_pods ENDPOINT
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Final

@@ -5,8 +5,6 @@ pkg/kubelet/cm/cgroup_manager_linux.go, pkg/api/v1/resource/helpers.go,
 pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from fractions import Fraction
 from typing import Final, Literal
@@ -22,7 +20,7 @@ QUOTA_PERIOD: Final = 100_000
 MIN_QUOTA: Final = 1_000
 _MANY_CONTAINERS: Final = 16
 
-Amounts = Mapping[str, Fraction]
+type Amounts = Mapping[str, Fraction]
 
 
 class CgroupLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,5 @@
 """Selects the CPU and memory placement. The resource managers are imported only if a policy is set."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Mapping
 from typing import Final

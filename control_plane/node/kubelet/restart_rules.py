@@ -3,8 +3,6 @@
 Source: kubernetes pkg/api/v1/pod/util.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.node.kubelet.pod_util import containers, init_containers, spec_of
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/envvars/envvars.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api import meta, v1

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/nodeshutdown/nodeshutdown_manager_linux.go, KEP-2000, KEP-2712.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Collection, Sequence
@@ -30,7 +28,7 @@ _TERMINATION_STATUS: Final = ("Terminated", "Pod was terminated in response to i
 _POLL_SECONDS: Final = 0.1
 _RETRY_SECONDS: Final = 5.0
 
-TerminatePod = Callable[[str, tuple[str, str], int], None]
+type TerminatePod = Callable[[str, tuple[str, str], int], None]
 """Terminates a pod, given its UID, a reason and message, and a grace period in seconds."""
 
 

@@ -6,13 +6,11 @@ Source: kubernetes cmd/kubelet/app/server.go (run, buildKubeletClientConfig), pk
 (PreInitRuntimeService), KEP-4033 (KubeletCgroupDriverFromCRI).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -27,7 +25,6 @@ from control_plane.node.kubelet.options import Options
 log = logging.getLogger(__name__)
 
 _RUNTIME_RETRY_SECONDS: Final = 1.0
-_T = TypeVar("_T")
 
 
 class RuntimeIdentity(msgspec.Struct, frozen=True):
@@ -118,7 +115,7 @@ async def writable_layer_directory(runtime: cri_client.RuntimeClient) -> str:
     )
 
 
-async def run_until_stopped(work: Coroutine[Any, Any, _T], stop: asyncio.Event) -> _T | None:
+async def run_until_stopped[T](work: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:
     """The result of ``work``, or None when ``stop`` comes first."""
     task = tasks.start_awaited("startup", work)
     await tasks.first(task, stop.wait())

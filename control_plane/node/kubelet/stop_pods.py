@@ -7,8 +7,6 @@ systemd would wait 90 seconds for it.
 Usage: python -m control_plane.node.kubelet.stop_pods ENDPOINT [--shutdown GRACE_PERIOD]
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

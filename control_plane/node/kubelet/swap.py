@@ -3,8 +3,6 @@
 Source: KEP-2400, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from fractions import Fraction

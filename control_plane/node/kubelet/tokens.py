@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/token/token_manager.go.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from typing import Final

@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/kubelet.go (SyncPod, SyncTerminatingPod, SyncTerm
 k8s.io/cri-client/pkg/remote_runtime.go, OpenTelemetry's conventions for gRPC.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

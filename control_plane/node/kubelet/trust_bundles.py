@@ -5,8 +5,6 @@ The informer starts when the first pod asks: it holds every bundle of the cluste
 Source: kubernetes pkg/kubelet/clustertrustbundle/clustertrustbundle_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import secrets

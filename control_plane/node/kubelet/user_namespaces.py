@@ -7,8 +7,6 @@ is imported for the first such pod.
 Source: kubernetes pkg/kubelet/userns/userns_manager.go, pkg/kubelet/kubelet_pods.go (getKubeletMappings).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd
@@ -27,7 +25,7 @@ ID_RANGE_UNIT: Final = 65536
 _USER: Final = "kubelet"
 _FILE: Final = "userns"
 
-Run = Callable[..., Awaitable[bytes]]
+type Run = Callable[..., Awaitable[bytes]]
 
 
 class UserNamespaceError(Exception):
@@ -79,7 +77,7 @@ class UserNamespaces:
         try:
             with open(path, "rb") as stream:
                 recorded_mappings = msgspec.json.decode(stream.read(), type=_MappingsFile)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except msgspec.DecodeError as error:
             text = f"{path}: invalid user namespace mappings file: {error}; delete the pod with UID {uid}"

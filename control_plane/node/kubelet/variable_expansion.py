@@ -3,8 +3,6 @@
 Source: kubernetes third_party/forked/golang/expansion.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 

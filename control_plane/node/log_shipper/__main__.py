@@ -1,7 +1,5 @@
 """Entry point of log-shipper, which sends this node's logs to a log backend."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

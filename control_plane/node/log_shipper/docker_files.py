@@ -6,8 +6,6 @@ renames and truncates them, and inodes are reused, so only the first line's time
 Source: moby daemon/logger/loggerutils/logfile.go, cri-dockerd core/logs.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import glob

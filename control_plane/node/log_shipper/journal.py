@@ -3,8 +3,6 @@
 Source: journalctl(1), ``--output=json``; systemd.journal-fields(7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -31,7 +29,7 @@ def parse_entry(line: bytes) -> tuple[records.Record, str] | None:
         fields: dict[str, Any] = msgspec.json.decode(line)
         message, cursor = fields.get("MESSAGE"), str(fields["__CURSOR"])
         timestamp_ns = int(fields["__REALTIME_TIMESTAMP"]) * 1000
-    except (msgspec.DecodeError, KeyError, ValueError, TypeError):
+    except msgspec.DecodeError, KeyError, ValueError, TypeError:
         return None
     if isinstance(message, list):  # Non-printable messages are arrays of bytes.
         message = bytes(byte for byte in message if isinstance(byte, int)).decode(errors="replace")

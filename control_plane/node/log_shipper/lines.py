@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/logs (`<time> <stdout|stderr> <P|F>[:tags] <content>`).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final, NamedTuple, Protocol
@@ -17,7 +15,7 @@ DOCKER_PREFIXES: Final = (b'{"log":', b'{"stream":')
 _STAGE: Final = re.compile(rb'"(?:stage|requestReceived)Timestamp":"([^"]+)"')
 
 
-LogPosition = tuple[int, int]
+type LogPosition = tuple[int, int]
 """The number of a file, and an offset in it."""
 
 

@@ -1,7 +1,5 @@
 """Provides the pod labels that are added to log lines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api.meta import Object, labels_of

@@ -1,7 +1,5 @@
 """Log records with their source and timestamp."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Mapping
 from functools import lru_cache

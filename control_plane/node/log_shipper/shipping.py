@@ -3,8 +3,6 @@
 While the backend is unavailable, nothing is read. The backlog stays on disk and new files are still spooled.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds the node's log files, retains them with hard links and tracks the delivered positions."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -13,6 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from control_plane.node.log_shipper import docker_files, lines, records, streams
+from control_plane.node.log_shipper.records import Record
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +25,7 @@ _LOG: Final = re.compile(r"(?:(?P<restart>\d+)\.log(?:\.[\d-]+)?|audit(?:-[\dT.-
 _SPOOLED_NAME: Final = re.compile(r"(?P<restart>\d+)-\d+(?P<packed>\.gz)?")
 _AUDIT: Final = "audit"
 
-Labels = Callable[[str, str], dict[str, str]]
+type Labels = Callable[[str, str], dict[str, str]]
 """Returns a pod's labels, given its namespace and name."""
 
 
@@ -46,7 +45,7 @@ class Position(msgspec.Struct, frozen=True):
 class Batch(NamedTuple):
     """Lines, and the stream positions to commit after delivery. ``more`` marks a full batch."""
 
-    records: list[records.Record]
+    records: list[Record]
     marks: dict[str, lines.LogPosition]
     more: bool
 
@@ -258,7 +257,7 @@ class Spool:
 def _first_line_timestamp(path: str, *, packed: bool) -> int:
     try:
         return streams.first_line_timestamp(streams.read_first_line(path, packed=packed))
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return -1
 
 

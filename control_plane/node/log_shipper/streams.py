@@ -4,8 +4,6 @@ A hard link retains each file until it is delivered, even if the kubelet renames
 Files are identified and ordered by the timestamp of their first line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import logging

@@ -1,7 +1,5 @@
 """Entry point of metrics-relay."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reports as metrics when the machine's certificates expire."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Relays ``/metrics?component=NAME`` from a port on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

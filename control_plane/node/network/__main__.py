@@ -1,7 +1,5 @@
 """Entry point of kube-network: makes pod addresses routable between nodes and enforces NetworkPolicies."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

@@ -4,8 +4,6 @@ The program is ``roles/keepalived/files/address_guard.py``. keepalived runs it, 
 process nor the API server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Keeps the addresses of the bridge and the tunnels in line with the node's pod ranges."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 

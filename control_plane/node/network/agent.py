@@ -4,8 +4,6 @@ Node changes, lost routes and a timer trigger a full sync, which changes only wh
 state. Routes survive a restart of this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

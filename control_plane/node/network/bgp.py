@@ -9,8 +9,6 @@ A node with an unhealthy kube-proxy remains a last resort, because its installed
 Source: RFC 4271 (5.1.4 for MULTI_EXIT_DISC: the lowest wins); BIRD 2's manual.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +21,7 @@ from control_plane.api.address_ranges import AddressRange
 from control_plane.api.meta import Object
 from control_plane.node.network import vrrp
 
-Announced = Literal["pods", "load_balancers"]
+type Announced = Literal["pods", "load_balancers"]
 #: Printable ASCII without double quotes, which BIRD cannot parse. The kernel limits the length.
 Password = Annotated[str, msgspec.Meta(pattern=r"\A[ !#-~]*\Z", max_length=80)]
 Asn = Annotated[int, msgspec.Meta(ge=1, le=4294967294)]

@@ -5,8 +5,6 @@ BIRD has its own unit, so sessions survive a restart of this process. Its config
 one file, and keeps unchanged sessions across a reload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path
@@ -22,6 +20,7 @@ from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.network import bgp, load_balancer_services, node_informer, unit, vrrp
+from control_plane.node.network.bgp import Configuration
 from control_plane.node.network.pod_routes import internal_ip
 
 log = logging.getLogger(__name__)
@@ -43,7 +42,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     node_name: str
-    bgp: bgp.Configuration
+    bgp: Configuration
     ranges: tuple[AddressRange, ...] = ()
     folder: str = CONFIG_DIRECTORY
     proxy_health: tuple[str, int] = ("127.0.0.1", 10256)

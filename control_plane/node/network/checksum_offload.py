@@ -6,8 +6,6 @@ Computing them in the kernel costs throughput, so other cards keep the offload.
 Source: linux/ethtool.h; Calico's feature `ChecksumOffloadBroken` for the technique.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import socket

@@ -3,8 +3,6 @@
 Source: CNI specification 1.0.0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -7,8 +7,6 @@ The file is removed at boot. The chained plugins come back from a saved copy, be
 start without them until their installers run again.
 """
 
-from __future__ import annotations
-
 import logging
 import stat
 from pathlib import Path
@@ -44,7 +42,7 @@ def _read_config_list(path: Path) -> ConfigList | None:
     try:
         config = msgspec.json.decode(path.read_bytes(), type=ConfigList)
         plugins = msgspec.convert(config.get("plugins"), list[dict[str, Any]])
-    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError:
         return None
     return config if all(isinstance(plugin.get("type"), str) for plugin in plugins) else None
 

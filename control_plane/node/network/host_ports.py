@@ -6,8 +6,6 @@ caches the arguments and the result of that call, so the call can be repeated fr
 Source: github.com/containernetworking/cni, libcni/api.go (cacheAdd); containernetworking/plugins, portmap.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -7,8 +7,6 @@ then on, an nftables table drops unencrypted packets to its pods, whatever state
 Source: swanctl.conf(5); RFC 7296, 2.9 (what a tunnel carries) and 2.23 (ESP in UDP).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ reboot it does not start until there is something to announce. Track files need 
 with a changed configuration that passed validation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress
@@ -24,6 +22,7 @@ from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.network import address_guard, load_balancer_services, node_informer, unit, vrrp
+from control_plane.node.network.vrrp import Settings as VrrpSettings
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +38,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Announcer settings. ``folder`` has keepalived's files; ``proxy_health`` is kube-proxy's endpoint."""
 
     node_name: str
-    vrrp: vrrp.Settings
+    vrrp: VrrpSettings
     folder: str = CONFIG_DIRECTORY
     proxy_health: tuple[str, int] = ("127.0.0.1", 10256)
 

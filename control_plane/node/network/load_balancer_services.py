@@ -1,7 +1,5 @@
 """The inputs that BGP and VRRP share: LoadBalancer Services, endpoints and kube-proxy's health."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -103,7 +101,7 @@ async def _probe_kube_proxy(host: str, port: int) -> bool:
             writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             line = await reader.readline()
         return line.split(b" ")[1:2] == [b"200"]
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     finally:
         if writer is not None:

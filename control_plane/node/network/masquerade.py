@@ -3,8 +3,6 @@
 Source: flannel, for the technique.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Detects the MTU of the pod network."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object

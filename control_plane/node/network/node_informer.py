@@ -4,8 +4,6 @@ Every node watches all others, so the cost of a change grows with the cluster. H
 out.
 """
 
-from __future__ import annotations
-
 from control_plane.api import node_addresses
 from control_plane.api.meta import Object, annotations_of
 from control_plane.api.resources import NODES

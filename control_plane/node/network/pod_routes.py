@@ -7,8 +7,6 @@ of one family while pods have two.
 Source: CNI specification 1.0.0; flannel's host-gw and vxlan backends for the technique.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Set

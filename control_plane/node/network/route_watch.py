@@ -6,8 +6,6 @@ again once the route to the machine's own network is back, which it does report.
 Source: rtnetlink(7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

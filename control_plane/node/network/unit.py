@@ -1,7 +1,5 @@
 """Checks the systemd units that kube-network manages."""
 
-from __future__ import annotations
-
 from control_plane.component_base import subprocesses
 
 

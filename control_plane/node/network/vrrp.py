@@ -15,8 +15,6 @@ handles nodes that are cut off.
 Source: RFC 5798; keepalived.conf(5); KEP-1669 for serving endpoints; MetalLB's layer 2 mode.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import sys
@@ -28,7 +26,7 @@ from control_plane.api import address_ranges, load_balancer_exclusion, meta, nod
 from control_plane.api.address_ranges import AddressRange
 from control_plane.api.meta import Object
 
-Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 CLASS = "kubeforge.io/metal"
 SERVICE_NAME = "kubernetes.io/service-name"
 EXCLUDED = load_balancer_exclusion.LABEL

@@ -1,7 +1,5 @@
 """Reconciles the node's VXLAN device and its neighbour and FDB entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

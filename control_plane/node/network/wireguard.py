@@ -7,8 +7,6 @@ does not interrupt pods.
 Source: wg(8); WireGuard's cryptokey routing: a peer may send from, and is sent, its ``AllowedIPs`` alone.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import logging
@@ -70,7 +68,7 @@ def public_key(node: Object) -> str:
     text = str(annotations_of(node).get(ANNOTATION, ""))
     try:
         return text if len(base64.b64decode(text, validate=True)) == 32 else ""
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return ""
 
 

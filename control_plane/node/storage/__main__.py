@@ -1,7 +1,5 @@
 """Entry point of node-storage, which provisions volumes on this node's disk."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

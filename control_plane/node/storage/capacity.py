@@ -3,8 +3,6 @@
 Source: KEP-1472, github.com/kubernetes-csi/external-provisioner/pkg/capacity.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Final
@@ -84,7 +82,7 @@ class CapacityPublisher:
         needs_exact_update, self._needs_exact_update = self._needs_exact_update, False
         try:
             await self._publish_capacities(exact=needs_exact_update)
-        except (errors.StatusError, rest.Unavailable):
+        except errors.StatusError, rest.Unavailable:
             self._published_capacities, self._needs_exact_update = None, True
             raise
         return _POLL_SECONDS

@@ -7,8 +7,6 @@ write-protects every mapped page, and any later change gives the file a ctime af
 Source: mmap(2), inode(7), inotify(7).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

@@ -3,8 +3,6 @@
 It prints the bytes used on disk. If it has paused pods, it also prints when, in POSIX nanoseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -11,8 +11,6 @@ Memory does not grow with the number of files, and the depth of the tree is limi
 Source: path_resolution(7).
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno

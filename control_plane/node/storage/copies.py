@@ -4,8 +4,6 @@ A copy has a temporary name until it is complete. A snapshot is a directory ``sn
 in ``data`` and the metadata in ``about.json``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -159,7 +157,7 @@ class Copies:
             os.mkdir(path, 0o700)
             try:
                 yield path
-            except (OSError, subprocesses.CommandError):
+            except OSError, subprocesses.CommandError:
                 await directories.remove_tree(path)
                 self._volume_directories.release_unused_quotas()
                 raise

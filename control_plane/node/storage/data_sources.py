@@ -1,7 +1,5 @@
 """Resolves a PVC's data source to a node and a volume or snapshot handle."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from control_plane.api import data_sources, errors, meta

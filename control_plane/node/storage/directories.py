@@ -4,8 +4,6 @@ Every method can be repeated after a crash. Only ``remove`` deletes a volume wit
 empty ones.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import errno

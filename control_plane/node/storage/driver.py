@@ -6,12 +6,10 @@ the socket is recreated. It is kept on exit so that a restart does not deregiste
 Source: github.com/container-storage-interface/spec/spec.md.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -25,7 +23,6 @@ from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
 from control_plane.node.storage import copies, directories
 
-_Request = TypeVar("_Request", bound=Message)
 _Mode = csi.VolumeCapability.AccessMode
 _SUPPORTED_ACCESS_MODES: Final = frozenset(
     {
@@ -47,8 +44,8 @@ _PRESERVED_MOUNT_FLAGS: Final = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
 """The mount(2) flags to inherit from the underlying file system."""
 
 
-def _grpc_method(
-    request: type[_Request], handler: Callable[[_Request], Message | Awaitable[Message]]
+def _grpc_method[Request: Message](
+    request: type[Request], handler: Callable[[Request], Message | Awaitable[Message]]
 ) -> Method:
     async def handle(body: bytes) -> bytes:
         try:

@@ -3,8 +3,6 @@
 Source: ioctl_ficlone(2), lseek(2) (SEEK_DATA).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

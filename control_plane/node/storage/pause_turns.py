@@ -5,15 +5,13 @@ PersistentVolume, and then looks for other labels. Of two that do so at once, at
 steps back. A label expires, and a node waits only so long for other nodes, so none can stop another's copies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from control_plane.api import errors, meta
 from control_plane.api.node_storage import DRIVER
@@ -31,7 +29,6 @@ _SLACK_SECONDS: Final = 30
 """For slow requests, and for clocks that differ."""
 _REST_SECONDS: Final = 2.0
 """For a thawed replica to catch up before the next one is frozen."""
-_ResultT = TypeVar("_ResultT")
 
 
 @contextlib.contextmanager
@@ -58,8 +55,8 @@ def read_policy(kubeconfig: str, volume: str) -> records.Policy:
     return _call(kubeconfig, read)
 
 
-def _call(kubeconfig: str, work: Callable[[rest.Client], Awaitable[_ResultT]]) -> _ResultT:
-    async def run() -> _ResultT:
+def _call[ResultT](kubeconfig: str, work: Callable[[rest.Client], Awaitable[ResultT]]) -> ResultT:
+    async def run() -> ResultT:
         async with rest.Client(config.load_kubeconfig(kubeconfig), "node-storage") as client:
             return await work(client)
 

@@ -6,8 +6,6 @@ any reason. If both were killed, a record next to the volumes lets their service
 Source: docs.kernel.org/admin-guide/cgroup-v2.html (cgroup.freeze), and cgroup-v1/freezer-subsystem.html.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import glob
@@ -19,7 +17,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from control_plane.lib.volume_copies import records
 from control_plane.lib.volume_copies.messages import VolumeError
@@ -41,7 +39,6 @@ _MAX_DEPTH: Final = 6
 _POLL_SECONDS: Final = 0.005
 _RECORD_PREFIX: Final = ".frozen-"
 _ATTEMPTS: Final = 5
-_ResultT = TypeVar("_ResultT")
 
 
 class PauseTooShort(VolumeError):
@@ -64,7 +61,7 @@ class Pause(NamedTuple):
     kubeconfig: str
     cgroup_root: str = CGROUP_ROOT
 
-    def run(self, work: Callable[[float], _ResultT]) -> _ResultT:
+    def run[ResultT](self, work: Callable[[float], ResultT]) -> ResultT:
         """Calls ``work`` while no pod can write, and again if one has started meanwhile.
 
         ``work`` gets the monotonic deadline, at which it must raise TimeoutError.
@@ -77,7 +74,7 @@ class Pause(NamedTuple):
             time.sleep(1)
         return self._attempt(work)
 
-    def _attempt(self, work: Callable[[float], _ResultT]) -> _ResultT:
+    def _attempt[ResultT](self, work: Callable[[float], ResultT]) -> ResultT:
         volume = os.path.basename(self.path)
         with contextlib.ExitStack() as stack:
             pods, deadline = dict[str, Path](), math.inf

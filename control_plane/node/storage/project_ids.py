@@ -5,8 +5,6 @@ or deleting one volume would change the limit of another. The record is outside 
 it from another process, so it is locked and read again before each change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

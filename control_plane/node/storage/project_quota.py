@@ -6,8 +6,6 @@ statvfs(3) on the directory reports the limit as the file system size.
 Source: ioctl_fsgetxattr(2), quotactl(2), linux/dqblk_xfs.h.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

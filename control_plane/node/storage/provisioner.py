@@ -5,8 +5,6 @@ safety, a directory is created before its PersistentVolume and removed before th
 without a PVC or PersistentVolume are cleaned up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ Source: sigs.k8s.io/sig-storage-lib-external-provisioner/controller (shouldProvi
 syncVolume), KEP-2644.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from control_plane.api import meta, pvc_matching, quantity
@@ -22,7 +20,7 @@ _PROVISIONERS: Final = (
     "volume.beta.kubernetes.io/storage-provisioner",
 )
 
-Step = Literal["", "make", "sweep", "remove", "hold", "let go", "grow", "tell"]
+type Step = Literal["", "make", "sweep", "remove", "hold", "let go", "grow", "tell"]
 """The provisioner's next action.
 
 ``hold`` and ``let go`` add and remove the finalizer of a volume that is deleted with its PVC. ``tell`` writes

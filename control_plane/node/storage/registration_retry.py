@@ -5,8 +5,6 @@ Upstream's kubelet tries once for each socket that appears, and fails while it s
 Source: kubernetes/pkg/kubelet/pluginmanager/pluginwatcher.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

@@ -6,8 +6,6 @@ until it appears.
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/sidecar-controller (``--node-deployment``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
@@ -30,7 +28,7 @@ _POLL_SECONDS: Final = 60.0
 _RETRY_SECONDS: Final = 30.0
 _STATUS_FIELDS: Final = ("snapshotHandle", "readyToUse", "creationTime", "restoreSize")
 
-Step = Literal["", "take", "look", "delete", "let go"]
+type Step = Literal["", "take", "look", "delete", "let go"]
 """The next action. ``look`` checks that a pre-provisioned snapshot exists."""
 
 

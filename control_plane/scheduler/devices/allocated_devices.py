@@ -1,7 +1,5 @@
 """Tracks the allocated devices and the consumed capacity of shared devices."""
 
-from __future__ import annotations
-
 from collections import Counter
 from fractions import Fraction
 

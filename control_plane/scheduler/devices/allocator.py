@@ -3,8 +3,6 @@
 Source: k8s.io/dynamic-resource-allocation/structured (allocator).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from fractions import Fraction

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources (Reserve, PreBind, PostFilter).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -3,8 +3,6 @@
 Source: k8s.io/dynamic-resource-allocation/structured (consumable_capacity.go), KEP-5075.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from fractions import Fraction
@@ -13,7 +11,7 @@ from control_plane.api import quantity
 from control_plane.api.meta import Object
 from control_plane.scheduler.devices.slices import Device, qualified_name
 
-Amounts = dict[str, Fraction]
+type Amounts = dict[str, Fraction]
 
 
 def consumed_capacity(device: Device, requested: Mapping[str, str]) -> Amounts | None:

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta

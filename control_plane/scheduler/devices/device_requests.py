@@ -3,8 +3,6 @@
 Source: k8s.io/dynamic-resource-allocation/structured (allocator).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final, cast
 

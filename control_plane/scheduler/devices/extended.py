@@ -7,8 +7,6 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources/exten
 k8s.io/dynamic-resource-allocation/deviceclass/extendedresourcecache.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

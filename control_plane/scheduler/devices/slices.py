@@ -5,8 +5,6 @@ Only the newest generation of a pool is used, and only when all of its slices ar
 Source: k8s.io/dynamic-resource-allocation/structured (pools).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
@@ -17,7 +15,7 @@ from control_plane.api import device_taints, quantity, v1
 from control_plane.api.meta import Object, ObjectKey, key_of, name_of, resource_version_of, uid_of
 from control_plane.api.node_affinity import matches_term
 
-Counters = dict[tuple[str, str], Fraction]
+type Counters = dict[tuple[str, str], Fraction]
 INVALID_POOL: Final = "invalid"
 
 

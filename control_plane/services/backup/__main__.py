@@ -1,7 +1,5 @@
 """Entry point of cluster-backup, which performs one scheduled run as root, or describes the target."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import sys

@@ -1,7 +1,5 @@
 """Finds and checks the newest backup in the target, for `kubeforge status` and `kubeforge up`."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 
@@ -24,7 +22,7 @@ def _read_failure(state_directory: Path) -> listing.Failure | None:
         return msgspec.json.decode(
             (state_directory / listing.FAILURE_FILE).read_bytes(), type=listing.Failure
         )
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
 
 

@@ -1,7 +1,5 @@
 """One backup run: take the backup, prune old ones and report the result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

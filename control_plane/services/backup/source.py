@@ -4,8 +4,6 @@ Source: etcd's api/etcdserverpb/rpc.proto (Maintenance.Snapshot), called through
 etcdctl is not needed.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import http.client

@@ -1,7 +1,5 @@
 """Backup destinations: a local directory or object storage."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import io

@@ -3,8 +3,6 @@
 Source: k8s.io/autoscaler/cluster-autoscaler/core/static_autoscaler.go (RunOnce).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

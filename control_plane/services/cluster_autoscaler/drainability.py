@@ -3,8 +3,6 @@
 Source: k8s.io/autoscaler/cluster-autoscaler/simulator/drainability/rules, in their order.
 """
 
-from __future__ import annotations
-
 from control_plane.api import v1
 from control_plane.api.meta import annotations_of, controller_of, name_of, namespace_of
 from control_plane.services.cluster_autoscaler.messages import Options

@@ -5,8 +5,6 @@ This module does not import the scheduler. Option names and defaults follow upst
 Source: k8s.io/autoscaler/cluster-autoscaler/FAQ.md.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

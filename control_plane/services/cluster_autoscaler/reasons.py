@@ -5,8 +5,6 @@ line with one line, computed from informer caches. Every failing scheduler filte
 first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Mapping, Sequence

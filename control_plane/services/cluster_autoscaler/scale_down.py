@@ -3,8 +3,6 @@
 Source: k8s.io/autoscaler/cluster-autoscaler/core/scaledown (eligibility, planner, unneeded).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ Source: k8s.io/autoscaler/cluster-autoscaler/core/scaleup, estimator/binpacking_
 `least-waste`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import datetime

@@ -3,8 +3,6 @@
 It exits when its input closes, so it never outlives its parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging

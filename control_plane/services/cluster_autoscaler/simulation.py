@@ -1,7 +1,5 @@
 """Simulates adding and removing nodes, with the scheduler's own node table and filters."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Source: k8s.io/autoscaler/cluster-autoscaler/clusterstate/api/types.go, utils/st
 processors/status/eventing_scale_up_processor.go, core/scaledown/actuation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -20,7 +18,7 @@ from control_plane.services.cluster_autoscaler.messages import Pool, Request
 NAME, NAMESPACE = "cluster-autoscaler-status", "kube-system"
 UPDATED = "cluster-autoscaler.kubernetes.io/last-updated"
 REFERENCE: Object = {"apiVersion": "v1", "kind": "ConfigMap", "name": NAME, "namespace": NAMESPACE}
-Event = tuple[Object, str, str, str]
+type Event = tuple[Object, str, str, str]
 """The involved object, type, reason and message."""
 
 

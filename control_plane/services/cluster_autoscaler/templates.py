@@ -3,8 +3,6 @@
 Source: k8s.io/autoscaler/cluster-autoscaler/simulator (node templates from nodes of the group).
 """
 
-from __future__ import annotations
-
 import collections
 import statistics
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Entry point of cluster-dns: answers for the cluster domain, forwards the rest."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import os

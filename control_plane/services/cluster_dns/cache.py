@@ -1,13 +1,11 @@
 """Encoded DNS responses, keyed by the query's bytes without its ID."""
 
-from __future__ import annotations
-
 import math
 
 from control_plane.services.cluster_dns import limits
 from control_plane.services.cluster_dns.packets import UDP_LIMIT, Response
 
-_Key = tuple[bytes, bool]
+type _Key = tuple[bytes, bool]
 
 
 class ResponseCache:

@@ -7,8 +7,6 @@ because often only the first server knows the local names.
 Source: CoreDNS' plugins forward and cache (success up to 30 s, as kubeadm configures).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import ipaddress

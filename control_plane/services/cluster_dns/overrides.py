@@ -3,8 +3,6 @@
 Source: CoreDNS's plugins `hosts` (with `fallthrough`) and `forward`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ costs many times more than finding the answer. All other packets are left to dns
 Source: RFC 1035 section 4.1, RFC 6891 section 6.1.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import socket

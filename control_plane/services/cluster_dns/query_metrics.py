@@ -5,8 +5,6 @@ Each response updates one entry of a table, and the metrics are derived from tha
 Source: CoreDNS's plugins metrics and cache.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -33,7 +31,7 @@ _NO_ANSWERS: Final = b"\0\0"
 _OPT_RECORD: Final = b"\0\0\x29"
 
 #: Over TCP, the query type, the rcode, the cache's part, and the buckets of the two sizes.
-_Key = tuple[bool, str, str, str, int, int]
+type _Key = tuple[bool, str, str, str, int, int]
 
 
 class QueryMetrics(Collector):

@@ -6,8 +6,6 @@ they can be relayed without being decoded.
 Source: RFC 1035 section 4, RFC 5452 section 9 (random ports and IDs), RFC 6891 section 7, RFC 7766.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -38,7 +36,7 @@ _SOCKET_SECONDS: Final = 1.0
 _SOCKET_QUERIES: Final = 32
 
 #: The sockets that can be reused, by server.
-IdleSockets = dict[tuple[str, int], set["_Socket"]]
+type IdleSockets = dict[tuple[str, int], set["_Socket"]]
 
 
 class MalformedResponse(OSError):

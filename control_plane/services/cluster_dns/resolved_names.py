@@ -3,8 +3,6 @@
 A cluster whose pods have never resolved an external name has no record, and no name is looked up for it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import re

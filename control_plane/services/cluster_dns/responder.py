@@ -4,8 +4,6 @@ Responses are cached as bytes: the zone's until their Service changes, and forwa
 forwarder's answer expires. Ordinary address lookups bypass dnspython, so a miss is cheap too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging
@@ -14,7 +12,6 @@ import struct
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import dns.exception
 import dns.flags
@@ -41,11 +38,10 @@ _UDP_RECORDS = 100
 _TCP_ADDRESSES = 2000
 _HEADER = struct.Struct("!6H")
 
-Forward = Callable[[dns.message.Message], Awaitable[dns.message.Message | None]]
+type Forward = Callable[[dns.message.Message], Awaitable[dns.message.Message | None]]
 #: dnspython needs about 0.1 ms for a record.
 _INLINE_RECORDS = 256
 _LARGE_RESPONSES = ThreadPoolExecutor(1, "large-responses")
-T = TypeVar("T")
 
 
 class Responder:
@@ -260,7 +256,7 @@ class Responder:
         return response
 
 
-async def _run_sized(record_count: int, work: Callable[[], T]) -> T:
+async def _run_sized[T](record_count: int, work: Callable[[], T]) -> T:
     """Runs work on many records in one thread for all clients, so that it does not hold up other queries."""
     if record_count <= _INLINE_RECORDS:
         return work()

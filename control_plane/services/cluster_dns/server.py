@@ -3,8 +3,6 @@
 Source: RFC 1035, RFC 7766 (DNS over TCP).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress
@@ -20,7 +18,7 @@ from control_plane.services.cluster_dns.responder import Responder
 
 log = logging.getLogger(__name__)
 
-Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class AccessList:

@@ -9,8 +9,6 @@ Source: Kubernetes DNS-Based Service Discovery specification 1.1.0; CoreDNS' plu
 insecure``).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable, Sequence
 

@@ -4,8 +4,6 @@ The flags follow sigs.k8s.io/metrics-server. ``--register`` and ``--service-addr
 it runs as a service on the control-plane machines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

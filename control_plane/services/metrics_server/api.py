@@ -7,8 +7,6 @@ Source: sigs.k8s.io/metrics-server/pkg/api (node.go, pod.go, table.go),
 k8s.io/metrics/pkg/apis/metrics/v1beta1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from fractions import Fraction

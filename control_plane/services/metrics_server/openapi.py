@@ -1,7 +1,5 @@
 """The OpenAPI documents of metrics.k8s.io/v1beta1, for ``kubectl explain`` and typed clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 _GROUP, _VERSION = "metrics.k8s.io", "v1beta1"

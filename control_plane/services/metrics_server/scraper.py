@@ -4,8 +4,6 @@ Source: sigs.k8s.io/metrics-server/pkg/scraper,
 k8s.io/kubernetes/pkg/kubelet/metrics/collectors/resource_metrics.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -5,8 +5,6 @@ CPU time is a counter, so there are no metrics until the same container instance
 Source: sigs.k8s.io/metrics-server/pkg/storage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, Protocol
 

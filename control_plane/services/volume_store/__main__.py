@@ -1,7 +1,5 @@
 """Entry point of volume-store. systemd starts it for a connection, and it exits when it is idle."""
 
-from __future__ import annotations
-
 import datetime
 import logging
 import os

@@ -1,7 +1,5 @@
 """Decides what a client may do with a repository, and keeps the summary on the PersistentVolumes."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import enum
@@ -9,7 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,7 +20,6 @@ from control_plane.lib.volume_copies import messages, records
 FAILURES: Final = (rest.Unavailable, errors.StatusError, config.ConfigError)
 _CACHE_SECONDS: Final = 10.0
 _MAX_CACHED: Final = 10_000
-_ResultT = TypeVar("_ResultT")
 
 
 class Level(enum.IntEnum):
@@ -68,8 +65,8 @@ class Cluster:
         self._lock = threading.Lock()
         self._allowed_until: dict[tuple[Node, str], float] = {}
 
-    def _call(self, work: Callable[[rest.Client], Awaitable[_ResultT]]) -> _ResultT:
-        async def run() -> _ResultT:
+    def _call[ResultT](self, work: Callable[[rest.Client], Awaitable[ResultT]]) -> ResultT:
+        async def run() -> ResultT:
             async with rest.Client(config.load_kubeconfig(self._kubeconfig), "volume-store") as client:
                 return await work(client)
 

@@ -5,8 +5,6 @@ any one of a blob's duplicates. This service's restic therefore sees only the fi
 contents it has read, and indexes that it has written itself. ``VOLUME/verified`` lists them between prunes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

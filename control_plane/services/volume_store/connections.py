@@ -4,8 +4,6 @@ Pods share their node's address, so a connection counts against a node only once
 certificate. Until then it is unknown, and makes way for newer ones.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import socket

@@ -9,8 +9,6 @@
 Source: restic.readthedocs.io/en/stable/REST_backend.html.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import errno
@@ -28,7 +26,8 @@ import msgspec
 
 from control_plane.lib.s3 import bucket
 from control_plane.lib.volume_copies import keys, messages, records, requests
-from control_plane.services.volume_store import access, connections, repositories, storage
+from control_plane.services.volume_store import access, connections, storage
+from control_plane.services.volume_store.repositories import Repositories
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +53,7 @@ class Backend(msgspec.Struct, frozen=True):
     """``own_certificate`` is the client certificate of this service's own restic, in DER."""
 
     cluster: access.Cluster
-    repositories: repositories.Repositories
+    repositories: Repositories
     own_certificate: bytes
 
 

@@ -4,8 +4,6 @@ The files arrive in ``.incoming/VOLUME/``, under their names in the target. They
 read back. If the machine has a repository of that volume already, restic merges the two.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -13,8 +13,6 @@ Next to restic's own files, a repository has these, which no node can read or wr
 ``keys/KEY-ID.vault`` is a key, encrypted with the administrator's passphrase.
 """
 
-from __future__ import annotations
-
 import collections
 import concurrent.futures
 import contextlib

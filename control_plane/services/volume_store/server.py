@@ -3,8 +3,6 @@
 The HTTP server of the other components is not used, because the work here is blocking I/O on large files.
 """
 
-from __future__ import annotations
-
 import functools
 import http.client
 import logging
@@ -46,7 +44,7 @@ class Server:
         while self._connections.idle_seconds() < idle_seconds:
             try:
                 connection, address = listener.accept()
-            except (TimeoutError, ConnectionAbortedError):
+            except TimeoutError, ConnectionAbortedError:
                 continue
             self._connections.add(connection, address[0])
             threading.Thread(target=self._serve, args=(connection, address), daemon=True).start()

@@ -1,7 +1,5 @@
 """The files below ``volumes/`` in the backup target: a directory or object storage."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import errno

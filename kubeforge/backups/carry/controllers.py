@@ -1,7 +1,5 @@
 """Merges the controllers of pods: each gets the backup's spec, and keeps its status and its dependents."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -32,7 +30,7 @@ _MANAGED_BY: Final = {
     "Job": {("batch/v1", "CronJob")},
 }
 """The built-in controllers that manage each kind."""
-Reference = Mapping[str, Any]
+type Reference = Mapping[str, Any]
 
 
 class Owners:

@@ -1,7 +1,5 @@
 """The backup's objects, the cluster's objects, and the result of merging them, each by storage key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """Decides what a restore keeps of the cluster's present data, and what that does to workloads."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Those that nothing in the backup wants are marked, and `restore_leftovers` evicts them afterwards.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections import Counter
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Keeps what running pods need: their Nodes, endpoints, addresses, credentials and configuration."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final

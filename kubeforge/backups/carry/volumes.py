@@ -1,7 +1,5 @@
 """Merges PVCs and PersistentVolumes. A PVC keeps the volume that it has now, and no volume is deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turns an inventory and the observations into the plan that `plan` prints and `up` executes. No I/O."""
 
-from __future__ import annotations
-
 import copy
 import shlex
 from collections.abc import Iterator, Sequence

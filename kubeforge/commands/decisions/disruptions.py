@@ -1,7 +1,5 @@
 """Describes each kind of change as a part of a `Disruption`. `plan` and `up` both use these functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from control_plane.api import meta, node_storage, resources

@@ -1,7 +1,5 @@
 """The plan as a value. No I/O."""
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 import msgspec

@@ -3,8 +3,6 @@
 The machines' facts show whether a default is about to take effect, so other runs make no request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from control_plane.api import meta, quantity, resources

@@ -3,8 +3,6 @@
 In the state directory it only keeps caches, new host keys, and the cluster's identity if that is missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Collection, Mapping
@@ -30,10 +28,12 @@ from kubeforge.migrations import interface, kinds, record, schedule
 from kubeforge.pki import issuing as pki
 from kubeforge.preflight import checks, facts, ownership, runtime_paths, trust
 from kubeforge.preflight import inspection as preflight
+from kubeforge.preflight.facts import Facts
 from kubeforge.protections import survey
 from kubeforge.protections.model import Findings
 from kubeforge.providers import provisioning
 from kubeforge.rollout import feature_removal, gateway_ports, software, upgrade
+from kubeforge.rollout.software import Changes
 from kubeforge.software import selection as software_stage
 from kubeforge.software.bundle import release
 from kubeforge.state import identity
@@ -80,14 +80,14 @@ class Observed(msgspec.Struct, kw_only=True):
     recorded: dict[str, members.Member]
     fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT
     outdated: dict[str, str] = {}
-    facts: dict[str, facts.Facts] = {}
+    facts: dict[str, Facts] = {}
     recognized: recognition.Recognition = recognition.Recognition()
     loss: str = ""
     interrupted_wave: tuple[str, ...] = ()
     unfinished: record.Record | None = None
     migration: list[schedule.ScheduledStep] = []
     migration_risks: list[str] = []
-    software: software.Changes = software.Changes()
+    software: Changes = Changes()
     nodes: frozenset[str] = frozenset()
     pending: Disruption = msgspec.field(default_factory=Disruption)
     webhooks: tuple[webhook_cleanup.Webhook, ...] = ()

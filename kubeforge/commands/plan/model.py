@@ -1,7 +1,5 @@
 """Turns Ansible's check-mode events into the items of a plan. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

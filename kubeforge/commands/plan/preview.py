@@ -4,8 +4,6 @@ Neither the machines nor the real state change. New keys are created in the copy
 runs in check mode.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import json
@@ -50,7 +48,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.state import identity, journal, run_logs, volume_keys
 from kubeforge.state import local as states
 
-Progress = Callable[[str, str], None]
+type Progress = Callable[[str, str], None]
 _COPIED_DIRECTORIES = ("pki", "files", "ansible", "machines")
 _SHOWN_INSTEAD = consent.Consent(
     removals=True, risks=True, pod_restarts=True, continuation=True, downtime=True

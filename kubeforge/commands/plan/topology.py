@@ -4,8 +4,6 @@ There is a column for each zone, or one outside a cloud, and a row for each role
 balancer is at the top.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 

@@ -1,7 +1,5 @@
 """The table of supported clouds, from which all other code gets their names and differences."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

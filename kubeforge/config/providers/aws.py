@@ -4,8 +4,6 @@ Sources: github.com/kubernetes-sigs/aws-ebs-csi-driver deploy/; docs.aws.amazon.
 control permissions for SSH connections through Session Manager".
 """
 
-from __future__ import annotations
-
 import json
 import re
 

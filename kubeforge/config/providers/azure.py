@@ -3,8 +3,6 @@
 Source: github.com/kubernetes-sigs/azuredisk-csi-driver deploy/ and docs/driver-parameters.md.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

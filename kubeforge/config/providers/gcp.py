@@ -4,8 +4,6 @@ Sources: github.com/kubernetes-sigs/gcp-compute-persistent-disk-csi-driver deplo
 cloud.google.com/iap/docs/using-tcp-forwarding.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

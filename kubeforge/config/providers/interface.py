@@ -3,8 +3,6 @@
 Each sibling module defines one `CLOUD`, and `kubeforge.config.providers` lists them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any

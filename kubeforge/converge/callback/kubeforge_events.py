@@ -4,8 +4,6 @@ It runs inside ansible-playbook, imports nothing from KubeForge and prints nothi
 diffs of `no_log` tasks as a second safeguard, although Ansible already removes them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 These are not errors, because the manifests may be meant for a cluster with other add-ons.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -25,7 +23,7 @@ _HOST_PATHS = (
     (re.compile(r"/var/lib/rancher/k3s/data/(?:cni|current/bin)/?"), "use /opt/cni/bin"),
     (re.compile(r"/(?:var/lib|etc)/rancher/(?:k3s|rke2)(/.*)?"), "their uninstall scripts delete it"),
 )
-_Problems = Iterator[tuple[str, str]]
+type _Problems = Iterator[tuple[str, str]]
 """The field and message of each problem."""
 
 

@@ -3,8 +3,6 @@
 Documents are split and parsed as kubectl does it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cached_property

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/runtime, k8s.io/apiserver/pkg/endpoints/handlers (strict decoding).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Reports what the gateway would not honor in Ingresses, using the gateway's own planner; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of, uid_of

@@ -3,8 +3,6 @@
 Source: docs.k3s.io/helm for the fields of HelmChart and HelmChartConfig.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -44,7 +42,7 @@ def advice(item: Object) -> str:
     unconverted = spec.keys() - _CONVERTED_FIELDS - _VALUE_FIELDS
     try:
         values = _values(spec)
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         values, unconverted = {}, unconverted | (spec.keys() & _VALUE_FIELDS)
     addon = {
         "name": name,

@@ -1,7 +1,5 @@
 """Expands `kind: List` and typed lists such as `ConfigMapList` into their items."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

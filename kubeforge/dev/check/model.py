@@ -1,7 +1,5 @@
 """The findings and report of a manifest check."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Literal
 
@@ -17,7 +15,7 @@ class Format(StrEnum):
     SARIF = "sarif"
 
 
-Severity = Literal["error", "warning"]
+type Severity = Literal["error", "warning"]
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):

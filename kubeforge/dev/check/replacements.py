@@ -1,7 +1,5 @@
 """Names the built-in feature that replaces a popular add-on, and what that feature cannot do; pure."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Source: docs.oasis-open.org/sarif/sarif/v2.1.0, github.com/testmoapp/junitxml.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import PurePath

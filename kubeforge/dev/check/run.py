@@ -1,7 +1,5 @@
 """Runs a manifest check. The API server starts while the files are being read."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

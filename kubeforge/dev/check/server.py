@@ -6,8 +6,6 @@ order. All others are submitted as dry runs.
 Source: kubernetes.io/docs/reference/using-api/api-concepts (dry run, field validation).
 """
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 import time
@@ -65,7 +63,7 @@ class ServerResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A kind of the same group that an unknown kind may be a misspelling of."""
 
 
-Kinds = dict[tuple[str, str], GroupVersionResource]
+type Kinds = dict[tuple[str, str], GroupVersionResource]
 
 
 async def submit_manifests(kubeconfig: Path, manifests: Sequence[Manifest]) -> list[ServerResponse]:

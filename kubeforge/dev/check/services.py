@@ -1,7 +1,5 @@
 """Reports what the bare-metal load balancer would not honor in Services; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from control_plane.api import load_balancer_annotations

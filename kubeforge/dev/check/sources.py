@@ -3,8 +3,6 @@
 Kustomizations and charts are rendered by the real tools.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

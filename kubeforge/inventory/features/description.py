@@ -1,7 +1,5 @@
 """The types that describe a feature."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The features of the pod network, Services and ingress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kubeforge.config import bgp, monitoring, network_plugins

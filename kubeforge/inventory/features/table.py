@@ -1,7 +1,5 @@
 """All features, with their units in the order in which they depend on each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from control_plane.lib.volume_copies import messages as volume_messages

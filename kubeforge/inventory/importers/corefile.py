@@ -3,8 +3,6 @@
 Source: CoreDNS's manual and the READMEs of its plugins `forward`, `hosts` and `kubernetes`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple

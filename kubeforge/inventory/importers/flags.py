@@ -1,7 +1,5 @@
 """Imports the extra arguments of components; pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from typing import NamedTuple

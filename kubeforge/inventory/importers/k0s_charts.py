@@ -1,7 +1,5 @@
 """Imports the Helm charts of a k0s configuration as add-ons; pure. Source: k0s's docs/helm-charts.md."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

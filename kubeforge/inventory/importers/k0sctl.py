@@ -1,7 +1,5 @@
 """Imports k0sctl's configuration; pure. Source: k0sctl's README and k0s's docs/configuration.md."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

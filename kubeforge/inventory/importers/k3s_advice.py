@@ -1,7 +1,5 @@
 """What to do about the options and variables of k3s and RKE2 that have no setting; pure."""
 
-from __future__ import annotations
-
 from kubeforge.inventory.importers.result import VERSION_ADVICE
 
 _NAMES_BY_ADVICE = {

@@ -3,8 +3,6 @@
 Source: k3s-ansible's inventory-sample.yml, and k3s's references for its flags and registries.yaml.
 """
 
-from __future__ import annotations
-
 import copy
 import ipaddress
 from collections.abc import Mapping, Sequence

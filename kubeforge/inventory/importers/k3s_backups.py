@@ -1,7 +1,5 @@
 """Imports the etcd snapshot options of k3s and RKE2 as `backup` settings; pure."""
 
-from __future__ import annotations
-
 from kubeforge.inventory.importers.k3s_roles import Options
 from kubeforge.inventory.importers.result import Imported
 

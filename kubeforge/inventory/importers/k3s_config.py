@@ -3,8 +3,6 @@
 Source: "Configuration Options" in k3s's documentation.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Source: techno-tim/k3s-ansible's inventory/sample/group_vars/all.yml.
 """
 
-from __future__ import annotations
-
 from kubeforge.inventory.importers.result import Imported, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 

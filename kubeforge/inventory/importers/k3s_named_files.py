@@ -3,8 +3,6 @@
 Source: "Configuration Options" and "Advanced Options" in k3s's documentation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

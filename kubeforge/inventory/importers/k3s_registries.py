@@ -3,8 +3,6 @@
 Source: "Private Registry Configuration" in k3s's documentation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

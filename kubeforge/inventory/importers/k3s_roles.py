@@ -4,8 +4,6 @@ Source: the defaults and READMEs of k3s-io/k3s-ansible, PyratLabs/ansible-role-k
 rlex/ansible-role-k3s, lablabs/ansible-role-rke2 and rancherfederal/rke2-ansible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal, Protocol

@@ -3,8 +3,6 @@
 Source: cmd/kubeadm/app/apis/kubeadm/v1beta3 and v1beta4 (types.go).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Imports a KubeletConfiguration and the kubelet flags of each machine; pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Source: kubespray's inventory/sample, docs/ansible/vars.md and roles/kubespray_defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

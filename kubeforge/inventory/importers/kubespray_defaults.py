@@ -5,8 +5,6 @@ Defaults that a user would miss, such as the network plugin and the node-local D
 Source: kubespray's inventory/sample/group_vars, from 2022 to 2026.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Imports the conventional proxy variables as `http_proxy` settings; pure."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote
 
 from kubeforge.inventory.importers.result import Imported

@@ -1,7 +1,5 @@
 """The result of an import, and the inventory file that it becomes; pure."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Collection, Mapping

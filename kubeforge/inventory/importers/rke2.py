@@ -3,8 +3,6 @@
 Source: RKE2's server configuration reference, and lablabs/ansible-role-rke2's defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kubeforge.inventory.importers.k3s_roles import Options

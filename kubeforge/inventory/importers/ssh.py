@@ -1,7 +1,5 @@
 """SSH arguments for other installers' bastion hosts; pure."""
 
-from __future__ import annotations
-
 import shlex
 
 

@@ -4,8 +4,6 @@ Importers get values only through this view, and `unread` lists all others. A va
 stays unread. A collection counts as read only through its items, so an unknown key inside it is listed too.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any

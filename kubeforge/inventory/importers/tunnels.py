@@ -3,8 +3,6 @@
 A WireGuard peer accepts only packets from its own addresses, and a router does not know the pods' ranges.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -4,8 +4,6 @@ They are KubeForge's rewrite of upstream's, and `tests/gateway_api` compares the
 installed or replaced any of them, none is touched, because releases must not be mixed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: sigs.k8s.io/gateway-api v1.6.3, its standard channel: fields, types, limits, defaults and rules.
 """
 
-from __future__ import annotations
-
 from kubeforge.objects.gateway_api import parts
 from kubeforge.objects.gateway_api.parts import (
     CONTROLLER,

@@ -1,11 +1,9 @@
 """Building blocks for the Gateway API schemas."""
 
-from __future__ import annotations
-
 from typing import Any
 
-Schema = dict[str, Any]
-Rule = tuple[str, str]
+type Schema = dict[str, Any]
+type Rule = tuple[str, str]
 """A CEL validation rule and its error message."""
 
 GROUP = "gateway.networking.k8s.io"

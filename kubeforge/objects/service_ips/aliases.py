@@ -1,7 +1,5 @@
 """The temporary Services that serve the old cluster IPs of moved Services until the pods have restarted."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ so any later run can finish the move. The annotation is signed, because tenants 
 contains is restored with the administrator's permissions. No I/O.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -1,7 +1,5 @@
 """Decides which Services are outside their range, and which addresses they get. No I/O."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Waits for a VM to finish booting."""
 
-from __future__ import annotations
-
 from kubeforge import waiting
 from kubeforge.inventory import ssh_options
 from kubeforge.providers import interface

@@ -1,7 +1,5 @@
 """Checks that run before anything is created or changed. Each raises interface.ProvisionError."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Source: libvirt.org/formatdomain.html, formatnetwork.html and formatstorage.html.
 """
 
-from __future__ import annotations
-
 import jinja2
 import msgspec
 

@@ -1,7 +1,5 @@
 """One cluster's domains and NAT network on the hypervisor. They are always addressed by UUID."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

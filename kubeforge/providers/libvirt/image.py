@@ -1,7 +1,5 @@
 """Finds, downloads and verifies the cloud image on the admin host."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

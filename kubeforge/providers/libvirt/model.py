@@ -1,7 +1,5 @@
 """A cluster's names on the hypervisor, its network and its VMs, as values; pure."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import uuid

@@ -3,8 +3,6 @@
 What exists is read from the hypervisor each time. The state directory holds only the cluster's ID and keys.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: cloud-init's NoCloud data source and its network configuration version 2.
 """
 
-from __future__ import annotations
-
 import io
 
 import pycdlib

@@ -1,7 +1,5 @@
 """The cluster's storage pool: its base images, and a disk and a cloud-init seed for each VM."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs `virsh` against one hypervisor, and turns its failures into errors with a remedy."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from xml.etree import ElementTree

@@ -4,8 +4,6 @@ By default podman puts all containers under one parent, so that together they ge
 process. Next to other work they would starve and lose their leases.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

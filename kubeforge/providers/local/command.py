@@ -1,7 +1,5 @@
 """Runs external programs for the local provider, and includes their output in errors."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 
@@ -46,7 +44,7 @@ def succeeds(arguments: Sequence[str], *, timeout: float = COMMAND_TIMEOUT) -> b
     """Return whether a program exits with 0. Its output is discarded."""
     try:
         result = subprocess.run(arguments, capture_output=True, timeout=timeout, check=False)
-    except (FileNotFoundError, subprocess.TimeoutExpired):
+    except FileNotFoundError, subprocess.TimeoutExpired:
         return False
     return result.returncode == 0
 

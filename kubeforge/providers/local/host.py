@@ -3,8 +3,6 @@
 `destroy` leaves them installed, because the next cluster needs them too.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -3,8 +3,6 @@
 The changes last until the next reboot, and so does their record in /run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 They are copied into a machine before each start, so machines from earlier releases get them too.
 """
 
-from __future__ import annotations
-
 _UNIT_DIRECTORY = "/etc/systemd/system"
 _MASKED_UNITS = (
     # These replace the host's binfmt_misc handlers, such as those of qemu-user and WSL.

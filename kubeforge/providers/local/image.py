@@ -4,8 +4,6 @@ The tag is a hash of all inputs, so podman's storage acts as a cache that all ch
 the packages that the roles would install, and "bare" matches a freshly installed server.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.resources
 import shlex

@@ -4,8 +4,6 @@ Host keys are generated here and copied in, so that even the first connection is
 machine keeps its identity.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -9,8 +9,6 @@ FORWARD policy to DROP, and firewalld gets the bridge in its trusted zone. IPv6 
 the host, because enabling IPv6 forwarding could cost the host its own default route.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence

@@ -9,8 +9,6 @@ Each flag works around an observed problem:
 - volumes: containerd cannot use overlay on overlay, and etcd needs them for fsync.
 """
 
-from __future__ import annotations
-
 import io
 import resource
 import tarfile

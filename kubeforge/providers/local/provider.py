@@ -5,14 +5,11 @@ What exists is read from podman each time. The state directory holds only keys a
 Source: the invariants in `kubeforge.providers.interface`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from kubeforge import fan_out, waiting
 from kubeforge.providers import interface
@@ -31,7 +28,6 @@ from kubeforge.software import apt_sources
 SSH_TIMEOUT = 60.0
 """Seconds that a machine may take to accept SSH. It usually takes two."""
 SSH_POLL = 0.05
-Item = TypeVar("Item")
 
 
 class LocalProvider:
@@ -290,6 +286,6 @@ def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
         wait.sleep_sync("waiting for SSH", error=error)
 
 
-def run_in_parallel(function: Callable[[Item], None], items: Iterable[Item]) -> None:
+def run_in_parallel[Item](function: Callable[[Item], None], items: Iterable[Item]) -> None:
     """Call the function for up to 16 items at a time. All calls finish before the first failure is raised."""
     fan_out.run(function, items, limit=16)

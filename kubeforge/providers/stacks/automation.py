@@ -4,8 +4,6 @@ The stack's settings are in the cluster's state directory, and so is its state u
 The passphrase for its secrets is in a file there and is never passed as an argument.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket
@@ -54,7 +52,7 @@ _CHANGE_ACTIONS = {
     "delete": "delete",
     "replace": "replace",
 }
-OnResource = Callable[[str, str, str], None]
+type OnResource = Callable[[str, str, str], None]
 """Called as `on_resource(kind, name, doing)`."""
 
 

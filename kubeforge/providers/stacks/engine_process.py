@@ -4,8 +4,6 @@ Operations in progress can then finish and be recorded before we exit. This modu
 it only where a stack is opened.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools

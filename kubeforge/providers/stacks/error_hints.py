@@ -1,7 +1,5 @@
 """Turns Pulumi and cloud errors into a one-line message and a hint. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Rejects changes to cloud settings that a running cluster depends on, before any update. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 There is no I/O here; `automation` applies the results.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ US dollars on demand, without taxes, traffic and discounts, in each cloud's chea
 us-central1, eastus); elsewhere it is up to a third more. Looked up in 2026.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The cloud provider, which implements `kubeforge.providers.interface` with Pulumi."""
 
-from __future__ import annotations
-
 import importlib.util
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Tells a recreated VM from the one that had its name before, as after a spot eviction. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

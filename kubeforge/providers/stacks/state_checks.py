@@ -3,8 +3,6 @@
 The engine would otherwise create a second cluster, replace every machine, or report that nothing is left.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 It runs inside the Pulumi program, with the provider's credentials.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -10,8 +10,6 @@ control plane has an IAM role for the cloud-controller-manager. By default, the 
 balancer that checks /readyz.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The IAM policies of a cluster's machines in AWS. No I/O."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

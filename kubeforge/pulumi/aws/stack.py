@@ -1,7 +1,5 @@
 """The AWS-specific parts of a stack: program, Pulumi configuration and credential check."""
 
-from __future__ import annotations
-
 import configparser
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Tags, names and user data for `AwsCluster`. No I/O."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Azure support: `cluster` is the Pulumi component, and `stack` adapts it for `kubeforge up`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """Network security rules and the control plane's permissions in Azure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The API's load balancer and DNS record in Azure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pulumi

@@ -15,8 +15,6 @@ first. The metadata service always requires its header. Only control-plane machi
 others have no token to leak. With `registries`, workers have one that can only pull images.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

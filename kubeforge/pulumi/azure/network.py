@@ -3,8 +3,6 @@
 An existing network is not changed, so the security rules are attached to the machines instead.
 """
 
-from __future__ import annotations
-
 import pulumi
 import pulumi_azure_native as azure
 

@@ -1,7 +1,5 @@
 """The actions that the control plane's roles allow in Azure."""
 
-from __future__ import annotations
-
 #: What the cloud-controller-manager does, within the cluster's resource group.
 CONTROL_PLANE_ACTIONS = tuple(
     f"Microsoft.{resource}/{action}"

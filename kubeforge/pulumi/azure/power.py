@@ -1,7 +1,5 @@
 """Starts stopped Azure machines from the Pulumi program, because the provider does not."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.error

@@ -3,8 +3,6 @@
 Source: azure-mgmt-compute's `usage.list` and `resource_skus.list`.
 """
 
-from __future__ import annotations
-
 import http.client
 import urllib.parse
 from collections import Counter

@@ -1,7 +1,5 @@
 """The context that all resources of an Azure cluster share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

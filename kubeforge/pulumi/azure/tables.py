@@ -1,7 +1,5 @@
 """Rule priorities and names for `AzureCluster`, without the SDK. No I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import re

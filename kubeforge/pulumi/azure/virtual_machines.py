@@ -1,7 +1,5 @@
 """A cluster's machines in Azure: network interfaces, disks, images."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Sequence

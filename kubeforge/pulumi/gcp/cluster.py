@@ -14,8 +14,6 @@ The API has a passthrough load balancer: firewall rules see the client's address
 that connects to the load balancer reaches itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

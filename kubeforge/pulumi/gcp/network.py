@@ -1,7 +1,5 @@
 """A cluster's network in Google Cloud: a new one with Cloud NAT, or an existing one left unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pulumi

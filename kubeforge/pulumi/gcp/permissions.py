@@ -1,7 +1,5 @@
 """The control plane's IAM permissions and custom role in Google Cloud. No I/O."""
 
-from __future__ import annotations
-
 #: Permissions for the cloud-controller-manager (pod routes, load balancers, firewall rules) and the CSI
 #: controller (disks).
 _VERBS_BY_COLLECTION = {

@@ -1,7 +1,5 @@
 """The GCP-specific parts of a stack: program, Pulumi configuration and credential check."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Required APIs, labels and names for `GcpCluster`. No I/O."""
 
-from __future__ import annotations
-
 import hashlib
 
 from kubeforge.config import cloud

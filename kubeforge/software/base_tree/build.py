@@ -4,8 +4,6 @@
 nft and iptables are in `libexec/`, and get links in `bin/` only on a machine that needs them.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import gzip
 import json

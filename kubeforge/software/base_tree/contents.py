@@ -1,7 +1,5 @@
 """What the base tree holds, and what has to come from the machine."""
 
-from __future__ import annotations
-
 from kubeforge.config import volume_tools
 
 SUITE = "trixie"

@@ -1,7 +1,5 @@
 """Finds and downloads Debian's packages. Only Debian's signature is trusted, so a mirror may use HTTP."""
 
-from __future__ import annotations
-
 import datetime
 import email.utils
 import hashlib

@@ -1,7 +1,5 @@
 """Debian's formats: control stanzas, versions and .deb files. Source: deb822(5), deb-version(7), deb(5)."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Records which machines have which base tree, for the generated Ansible inventory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec
@@ -39,5 +37,5 @@ def write(state: states.ClusterState, by_machine: Mapping[str, Location]) -> Non
 def read(state: states.ClusterState) -> dict[str, Location]:
     try:
         return msgspec.json.decode((state.ansible_dir / _FILE).read_bytes(), type=dict[str, Location])
-    except (FileNotFoundError, msgspec.DecodeError):  # Every command that runs the roles writes it first.
+    except FileNotFoundError, msgspec.DecodeError:  # Every command that runs the roles writes it first.
         return {}

@@ -1,7 +1,5 @@
 """Locks each cluster's base trees, and builds them. Mirrors drop old versions, so a cluster keeps its own."""
 
-from __future__ import annotations
-
 import datetime
 import platform
 import shutil

@@ -4,8 +4,6 @@ A machine's first tree gets the link /opt/kubeforge/bin at once. Units name thei
 them to the next one in waves. The link follows when the cluster has passed its checks.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Callable

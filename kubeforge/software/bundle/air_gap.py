@@ -5,8 +5,6 @@ Whatever needs the network calls `get_or_fetch` on the cache from `store_for`. W
 file is unpacked once into `air-gap/` in the cache, and stays apart from the entries of other clusters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -152,7 +150,7 @@ def _ensure_unpacked(
 ) -> None:
     try:
         stamp = msgspec.json.decode((directory / _STAMP).read_bytes(), type=_Stamp)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         stamp = None
     if stamp and stamp.files == _file_statuses(directory / _FILES):
         if verify or stamp.source != source:

@@ -11,8 +11,6 @@ The file may come from anywhere, so the reader parses the headers itself. It cre
 with listed names, and never holds or writes more than the archive has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

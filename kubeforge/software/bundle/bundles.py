@@ -6,8 +6,6 @@ Parts with unchanged inputs come from the cache. `manifest.json` has a checksum 
 (`bundle`) and for the Python part (`runtime`), which show machines whether they are up to date.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
@@ -28,7 +26,7 @@ from kubeforge.software.bundle import (
 )
 from kubeforge.state import local as states
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 _PYTHON_ARCHIVE, _PYTHON_PREFIX = "python.tar.gz", "/opt/kubeforge/venv"
 _PYTHON_FORM = 1
 """Part of the name of Python's directory. Raise it when the same packages give other files."""

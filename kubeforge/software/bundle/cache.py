@@ -4,8 +4,6 @@ Each entry is a directory named after the hash of its inputs. It is built under 
 when complete, so interrupted and concurrent runs are safe.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -6,8 +6,6 @@ read its configuration from a path that may belong to any user.
 Source: conda's package specification (the .conda format, and info/paths.json).
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 import py_compile

@@ -4,8 +4,6 @@ It has its own OpenSSL and SQLite, which the machines' updates do not patch. So 
 `requirements/python-ARCH.txt`, and a cluster keeps the newer ones that `up --packages` has rolled out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import functools

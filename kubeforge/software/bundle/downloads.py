@@ -1,7 +1,5 @@
 """Downloads a file into the cache. Only its checksum is trusted, so a mirror may use plain HTTP."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import urllib.error
@@ -14,7 +12,7 @@ from control_plane.lib.tls import trust as tls_trust
 from kubeforge import errors
 from kubeforge.software.bundle import cache
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 LIMIT = 2**30
 """Bytes. The largest file, Kubernetes' server archive, has about 400 MB."""
 _CHUNK_BYTES = 2**22

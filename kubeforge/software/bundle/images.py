@@ -5,8 +5,6 @@ package ziglang. busybox comes from the busybox-static package, and is omitted i
 target has another architecture.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os
@@ -32,7 +30,7 @@ _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSWD = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/nonexistent:/bin/false\n"
 _GROUP = "root:x:0:\nnobody:x:65534:\n"
 
-Build = Callable[[Path, str], None]
+type Build = Callable[[Path, str], None]
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):

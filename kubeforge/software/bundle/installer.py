@@ -1,7 +1,5 @@
 """Collects what `install.sh --air-gap` needs: Python, and the wheels of KubeForge and its libraries."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import importlib.metadata

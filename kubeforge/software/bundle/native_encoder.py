@@ -4,8 +4,6 @@ The library uses neither Python's headers nor a C library, so ziglang builds it 
 a second, and with the same result on every admin host. The API server also works without it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Source: opencontainers/image-spec (image-layout.md, config.md, manifest.md); con
 the annotation `io.containerd.image.name`.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -8,8 +8,6 @@ library:
 Source: pip's user guide, "Configuration".
 """
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import os

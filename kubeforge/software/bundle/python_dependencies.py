@@ -3,8 +3,6 @@
 Versions and hashes are pinned by `requirements/node.txt`. Both tools use pip's package index settings.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import platform

@@ -3,8 +3,6 @@
 The checksum distinguishes builds of one version. Changes that affect only the admin host do not alter it.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 

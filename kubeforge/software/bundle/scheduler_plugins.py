@@ -4,8 +4,6 @@ Nothing is installed on the machines. The wheels must therefore be pure Python, 
 in this release or also listed.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import importlib.util
 import json
@@ -30,7 +28,7 @@ from kubeforge.state import local as states
 GROUP: Final = "kubeforge.scheduler"
 _ZIP_TIMESTAMP: Final = (1980, 1, 1, 0, 0, 0)
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 
 
 def run(

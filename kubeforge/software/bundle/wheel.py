@@ -6,8 +6,6 @@ local version is a content hash, so it changes with a service but not with admin
 Source: PEP 427, PEP 440 (local versions).
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """A TokenReview and SubjectAccessReview webhook over TLS, whose responses the test controls."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading
@@ -13,7 +11,7 @@ from typing import Any
 from tests.component.apiserver.running_server import Authority
 
 #: The review → its status, or an HTTP status code to fail with.
-Answer = Callable[[dict[str, Any]], dict[str, Any] | int]
+type Answer = Callable[[dict[str, Any]], dict[str, Any] | int]
 
 
 class AccessWebhook:

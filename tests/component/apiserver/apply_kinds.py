@@ -1,7 +1,5 @@
 """The kinds that tests of server-side apply go through."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import scheme

@@ -5,8 +5,6 @@ starts more servers with flags that the test chooses. ``scheduled``: a pod that 
 ``kubelet``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

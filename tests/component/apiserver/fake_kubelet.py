@@ -4,8 +4,6 @@
 ``portForward`` echoes each connection's bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

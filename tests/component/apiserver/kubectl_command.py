@@ -1,7 +1,5 @@
 """Runs kubectl against a test's API server."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -4,8 +4,6 @@ STATE is a JSON file, read on every request: ``{"issuer": …, "keys": [JWK, …
 test rotates keys by rewriting it. The process prints its port.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """A real API server process for component tests: fresh PKI, a free port, the embedded store or real etcd."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import http.client

@@ -1,7 +1,5 @@
 """Only the installer can change cluster IPs and podCIDRs, and IPAddresses follow whatever happens."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

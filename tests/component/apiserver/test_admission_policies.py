@@ -1,7 +1,5 @@
 """Admission policies on a running server: denials, warnings, audit annotations and mutations."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import json

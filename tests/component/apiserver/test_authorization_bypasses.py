@@ -1,7 +1,5 @@
 """Requests that must not get around authorization or admission."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

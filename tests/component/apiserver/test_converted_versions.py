@@ -1,7 +1,5 @@
 """Every verb responds in the requested version, also where another one is stored."""
 
-from __future__ import annotations
-
 from tests.component.apiserver.running_server import RunningServer
 
 

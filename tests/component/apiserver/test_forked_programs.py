@@ -1,7 +1,5 @@
 """A server that `tests/support/forked_programs.py` forks behaves like one that was started for real."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

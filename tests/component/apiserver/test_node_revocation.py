@@ -1,7 +1,5 @@
 """What the credentials of a worker can do on a running server, before and after its removal."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

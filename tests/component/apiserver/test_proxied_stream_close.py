@@ -1,7 +1,5 @@
 """A proxied stream arrives complete when its sender closes right behind the data, and breaks if it broke."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Corner cases of requests in which the API server differed from upstream's."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

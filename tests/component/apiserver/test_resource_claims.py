@@ -1,7 +1,5 @@
 """Authorization of admin access to devices, and of writes to each part of ResourceClaim status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

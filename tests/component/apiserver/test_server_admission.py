@@ -1,7 +1,5 @@
 """Admission plugins that are configured by a file, on a running server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

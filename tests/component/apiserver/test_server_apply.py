@@ -1,7 +1,5 @@
 """Managed fields and server-side apply, against a running API server (SQLite and etcd)."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

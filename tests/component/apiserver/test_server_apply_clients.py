@@ -1,7 +1,5 @@
 """Server-side and client-side apply by clients that we did not write: kubectl and the Python client."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any
@@ -12,7 +10,7 @@ import yaml
 
 from tests.component.apiserver.running_server import RunningServer
 
-Kubectl = Callable[..., str]
+type Kubectl = Callable[..., str]
 
 
 def deployment_manifest(replicas: int | None = 1, image: str = "example.com/web:1", **labels: str) -> str:

@@ -1,7 +1,5 @@
 """Server-side apply of custom resources: lists by schema, several versions, status and scale."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

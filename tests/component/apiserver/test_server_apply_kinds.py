@@ -1,7 +1,5 @@
 """Every stored kind can be applied, and applying it again changes nothing."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any

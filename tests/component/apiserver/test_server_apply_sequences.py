@@ -1,7 +1,5 @@
 """Field ownership stays consistent under random writes by several managers on a running server."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Authentication on a running server: OIDC providers, webhooks, files and anonymous access."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Authorizers of a running server: ABAC, webhooks, the structured configuration, access reviews."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

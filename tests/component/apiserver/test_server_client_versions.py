@@ -4,8 +4,6 @@ Discovery, OpenAPI, streaming and encodings changed over the years, and each cli
 has the oldest and the newest release. Versions that `scripts/fetch_clients.py` has downloaded also run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -18,7 +16,7 @@ import pytest
 from tests.component.apiserver.running_server import RunningServer
 
 BINARIES = Path(__file__).parents[3] / ".cache" / "bin"
-Run = Callable[..., str]
+type Run = Callable[..., str]
 
 DEPLOYMENT = """
 apiVersion: apps/v1

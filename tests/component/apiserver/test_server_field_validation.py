@@ -1,7 +1,5 @@
 """Unknown and duplicate fields are rejected, warned about or ignored for every verb with a body."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """kubectl against the real server: a client that we did not write, and that creates in protobuf."""
 
-from __future__ import annotations
-
 import json
 
 from tests.component.apiserver.running_server import RunningServer

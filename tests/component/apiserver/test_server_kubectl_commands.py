@@ -1,7 +1,5 @@
 """The commonly used kubectl commands against a running server: their output and their effects."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable
@@ -12,7 +10,7 @@ import pytest
 from tests.component.apiserver.running_server import RunningServer, find_kubectl
 from tests.support import certs
 
-Run = Callable[..., str]
+type Run = Callable[..., str]
 
 DEPLOYMENT = """
 apiVersion: apps/v1

@@ -1,7 +1,5 @@
 """The server as a process: its flags, its TLS, its limits, and how it stops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client
@@ -248,7 +246,7 @@ def test_graceful_shutdown_fails_readyz_while_still_serving(launch: Launcher) ->
             statuses.append(
                 (server.new_admin().get("/readyz").status, server.new_admin().get("/livez").status)
             )
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             break
     assert (500, 200) in statuses
     assert server.process.wait(60) == 0

@@ -1,7 +1,5 @@
 """Writing back an object that was read changes nothing, whatever zero or empty values it has."""
 
-from __future__ import annotations
-
 import copy
 import json
 import random

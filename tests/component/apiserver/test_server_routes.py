@@ -1,7 +1,5 @@
 """A request is served only through a route, and only as what it was authorized as."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.component.apiserver.fake_kubelet import FakeKubelet

@@ -1,7 +1,5 @@
 """The fields that the server sets, preserves and drops when objects are created and updated."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

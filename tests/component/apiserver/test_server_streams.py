@@ -1,7 +1,5 @@
 """log, exec, port-forward and proxy, end to end: kubectl → API server → a fake kubelet."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """API verbs on the real server: the status codes, formats and messages that clients rely on."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

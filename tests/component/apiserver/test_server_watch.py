@@ -1,7 +1,5 @@
 """Watches over HTTP: order, selectors, bookmarks, encodings and termination."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -1,7 +1,5 @@
 """The API server's start while its datastore is overloaded."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What subresources and status updates may change, and the warnings that writes get."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

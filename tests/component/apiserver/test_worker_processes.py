@@ -1,7 +1,5 @@
 """Several worker processes start, report their health and stop as one service."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

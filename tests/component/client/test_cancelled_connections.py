@@ -1,7 +1,5 @@
 """Connections that are cancelled while they are being established."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

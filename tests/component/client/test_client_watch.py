@@ -1,7 +1,5 @@
 """A watch whose server has died behind a load balancer that still holds the connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

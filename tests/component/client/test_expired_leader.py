@@ -1,7 +1,5 @@
 """A leader that resumes after a pause sends no more writes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A large response may take longer than the request timeout while it keeps arriving."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """A proxy in front of the API server may respond instead, with an HTML page or an empty body."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 They live long enough to reach the oldest generation, which a busy service rarely collects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

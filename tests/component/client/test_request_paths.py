@@ -1,7 +1,5 @@
 """No name changes the endpoint that a request reaches, and no response is read without a limit."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A client's watches share one connection if the server supports it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

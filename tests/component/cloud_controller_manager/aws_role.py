@@ -1,7 +1,5 @@
 """Checks the cloud controller manager's calls against its IAM role."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

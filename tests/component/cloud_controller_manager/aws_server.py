@@ -3,8 +3,6 @@
 Takes `moto.server`'s arguments.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import threading

@@ -1,7 +1,5 @@
 """A simulated AWS region (a moto server) with a VPC, node instances and their dependencies."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import subprocess

@@ -4,8 +4,6 @@ Every field of a request body is validated against the client's model, and read-
 unchanged. Invalid requests get an error and are recorded in ``problems``.
 """
 
-from __future__ import annotations
-
 import copy
 import enum
 import functools

@@ -1,7 +1,5 @@
 """The real cloud-controller-manager between a real API server and a simulated cloud."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

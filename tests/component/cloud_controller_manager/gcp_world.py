@@ -4,8 +4,6 @@ The path, parameters and every body field of a request are validated against the
 Google's client. Invalid requests get an error and are recorded in ``problems``.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Validates requests against the API discovery documents shipped with Google's client."""
 
-from __future__ import annotations
-
 import importlib.resources
 import json
 import re

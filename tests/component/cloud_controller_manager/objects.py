@@ -1,7 +1,5 @@
 """Nodes and Services as a cluster has them, for the tests of every cloud."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Nodes, load balancers and routes in AWS."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """AWS rules that moto does not enforce: the rule quota, target groups in use, and expiring credentials."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -2,8 +2,6 @@
 with the cluster's tag. The simulation itself allows everything.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

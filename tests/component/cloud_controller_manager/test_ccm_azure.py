@@ -1,7 +1,5 @@
 """Nodes, load balancers and routes in Azure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Azure load balancers without a cluster: user-supplied IPs, updates and third-party entries."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

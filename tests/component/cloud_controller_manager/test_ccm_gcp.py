@@ -1,7 +1,5 @@
 """Nodes, load balancers and routes in Google Cloud."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

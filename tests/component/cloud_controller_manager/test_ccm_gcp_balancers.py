@@ -1,7 +1,5 @@
 """Google Cloud load balancers without a cluster: user-supplied IPs, updates, partial failures."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The real cloud-controller-manager on bare metal, with a real API server: addresses for Services."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The kubelet's credential lookup runs cloud-credential-provider against simulated clouds on loopback."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import sys

@@ -1,5 +1,3 @@
 """Runs the real backup program with a real API server and etcd."""
 
-from __future__ import annotations
-
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)

@@ -1,7 +1,5 @@
 """Scheduled backups: the machines take and record them, prune old ones and report failures."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import subprocess

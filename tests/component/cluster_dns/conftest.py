@@ -1,5 +1,3 @@
 """The real cluster-dns process on its own address, with a real API server."""
 
-from __future__ import annotations
-
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)

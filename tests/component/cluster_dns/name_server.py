@@ -1,7 +1,5 @@
 """An upstream name server for tests."""
 
-from __future__ import annotations
-
 import contextlib
 import socketserver
 import threading

@@ -1,7 +1,5 @@
 """cluster-dns with a real API server registers itself, follows changes and survives outages."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

@@ -1,7 +1,5 @@
 """Upstream servers, stub domains and static hosts, with the real process and name servers on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

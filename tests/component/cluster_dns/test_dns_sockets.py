@@ -1,7 +1,5 @@
 """cluster-dns over real sockets: packets in, packets out, with a fake upstream server beside it."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

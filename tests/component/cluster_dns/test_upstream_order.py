@@ -1,7 +1,5 @@
 """Which upstream name server answers, when they know different names."""
 
-from __future__ import annotations
-
 import contextlib
 
 import dns.message

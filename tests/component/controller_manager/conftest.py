@@ -1,7 +1,5 @@
 """The real kube-controller-manager beside a real API server on the embedded store."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs controllers in the test's process, with a client whose requests and watches the test can hold up."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

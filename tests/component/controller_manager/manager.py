@@ -4,8 +4,6 @@ The stand-in binds pods, marks them Running and Ready, and terminates deleted on
 ``fail`` succeeds or fails immediately, and ``never`` never becomes ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Objects and paths that several tests of the controller manager use."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """The status of admission policies reports likely errors in their expressions."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.controller_manager.policy.admission_policies import POLICIES

@@ -1,7 +1,5 @@
 """The HPA controller. Custom resources stand in for the metrics API, and look the same to it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import get_condition, is_condition_true, labels_of, name_of

@@ -1,7 +1,5 @@
 """How the garbage collector and the namespace controller handle custom resources."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object, is_condition_true, uid_of

@@ -1,7 +1,5 @@
 """Volume group snapshots, with an installed cluster's CRDs and RBAC rules and a CSI driver."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

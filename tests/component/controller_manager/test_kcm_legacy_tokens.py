@@ -1,7 +1,5 @@
 """The cleaner of legacy tokens, with its own role and a real API server."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The Event for a LoadBalancer Service that nothing serves, with a real API server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The controller manager as a process: what users see of its controllers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Objects that are recreated during a sync, and caches that lag behind the controller's own writes."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The lifecycle of a ResourceClaim created from a template, with the controller's permissions."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 from control_plane.api.resource_claims import FINALIZER, consumer_reference
 from control_plane.api.resources import DEVICE_CLASSES, PODS, RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS

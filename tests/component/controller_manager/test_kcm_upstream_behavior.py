@@ -1,7 +1,5 @@
 """Small cases in which the controllers behave like upstream's."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

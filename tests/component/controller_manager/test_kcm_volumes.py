@@ -1,7 +1,5 @@
 """The controller manager's handling of CSI volumes. The test acts as kubelets and drivers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import volume_names

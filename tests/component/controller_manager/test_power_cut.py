@@ -1,7 +1,5 @@
 """A cluster that was without power for an hour loses no pod, in whichever order its machines went down."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from control_plane.api.meta import format_time, is_deleting, name_of

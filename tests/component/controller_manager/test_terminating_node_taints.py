@@ -1,7 +1,5 @@
 """A Node that a finalizer keeps, as Karpenter's and Rancher's do, still gets the taints of its conditions."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import NODES
 from tests.component.controller_manager.manager import Cluster
 

@@ -1,7 +1,5 @@
 """Which PV the binder chooses, and which PVs it leaves to a provisioner."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES
 from tests.component.controller_manager.manager import Cluster
 

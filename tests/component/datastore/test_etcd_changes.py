@@ -1,7 +1,5 @@
 """A restored etcd accepts corrections to its data, whatever bytes the values contain."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

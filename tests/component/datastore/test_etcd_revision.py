@@ -1,7 +1,5 @@
 """A restored etcd continues above every earlier revision, so that no watch silently misses changes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

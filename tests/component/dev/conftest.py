@@ -1,7 +1,5 @@
 """One shared cluster for the tests that do not affect other tests."""
 
-from __future__ import annotations
-
 import json
 import platform
 import subprocess
@@ -50,7 +48,7 @@ def admin_of(running: launch.RunningCluster) -> Client:
     return Client(urlsplit(running.server).port, settings.ssl_context(), keeps=True)
 
 
-Start = Callable[..., tuple[launch.RunningCluster, Kubectl]]
+type Start = Callable[..., tuple[launch.RunningCluster, Kubectl]]
 
 
 @pytest.fixture(scope="session")

@@ -1,7 +1,5 @@
 """A namespace of a development cluster, with an inventory and a state for its simulated nodes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import meta, node_storage, resources

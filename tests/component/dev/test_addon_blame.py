@@ -1,7 +1,5 @@
 """An add-on's error explains the pods of its current template, with real controllers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

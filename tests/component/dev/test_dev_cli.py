@@ -1,7 +1,5 @@
 """``kubeforge dev`` as users run it."""
 
-from __future__ import annotations
-
 import base64
 import http.server
 import json

@@ -1,7 +1,5 @@
 """A development cluster can load a real cluster's etcd snapshot."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

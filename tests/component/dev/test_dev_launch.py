@@ -1,7 +1,5 @@
 """A development cluster starts and stops with the program that launches it."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

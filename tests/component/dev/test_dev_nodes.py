@@ -1,7 +1,5 @@
 """Simulated nodes and their pods, as kubectl sees them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -4,8 +4,6 @@
 again, so a busy machine can hide a false alarm, but cannot fail the test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

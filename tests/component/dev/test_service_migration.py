@@ -1,7 +1,5 @@
 """The actions that change the Service CIDR, with a real API server and controllers, and simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """The effect of changes on workloads, with a real API server and controllers, and simulated nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import json

@@ -1,7 +1,5 @@
 """A suite for every client, sync and async; `test_pytest_plugin.py` runs it as one of its users would."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

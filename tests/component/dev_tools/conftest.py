@@ -1,7 +1,5 @@
 """One API server with ``--accidents`` for the fault injection tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

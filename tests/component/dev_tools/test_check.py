@@ -1,7 +1,5 @@
 """Manifests of all kinds, checked against the real server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

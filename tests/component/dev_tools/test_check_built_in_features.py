@@ -1,7 +1,5 @@
 """`dev --check` names the built-in replacements, and what they cannot serve."""
 
-from __future__ import annotations
-
 import json
 
 import yaml

@@ -1,7 +1,5 @@
 """The binaries for Go's envtest, started the way envtest starts them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import ssl

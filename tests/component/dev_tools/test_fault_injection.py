@@ -1,7 +1,5 @@
 """Injected faults, as clients of a real server see them."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json
@@ -11,7 +9,7 @@ from typing import Any
 import pytest
 
 _names = (f"accidents-{number}" for number in itertools.count())
-Order = Callable[..., Any]
+type Order = Callable[..., Any]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The pytest plugin's fixtures, and suites that users could write with them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A fake pod that responds to HTTP requests with its name and the request's details."""
 
-from __future__ import annotations
-
 import http.server
 import json
 from collections.abc import Callable

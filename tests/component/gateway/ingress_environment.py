@@ -3,8 +3,6 @@
 HAProxy, pods and clients run in a separate network namespace, where ports 80 and 443 are free.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Real memory cgroups, which stand for the MemoryMax of systemd units."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Gateways, routes and Ingresses for tests of the gateway."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

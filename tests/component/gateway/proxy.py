@@ -1,7 +1,5 @@
 """Gateways in a real HAProxy, without a cluster: objects → configuration files → routing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

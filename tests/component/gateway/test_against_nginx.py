@@ -1,7 +1,5 @@
 """Generated requests, sent to HAProxy and to Debian's nginx: the gateway never serves what nginx refuses."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """BackendTLSPolicies in a real HAProxy: pods that fail certificate verification get no requests."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

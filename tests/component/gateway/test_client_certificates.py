@@ -1,7 +1,5 @@
 """Client certificate validation in a real HAProxy."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import http.client

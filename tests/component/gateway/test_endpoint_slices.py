@@ -1,7 +1,5 @@
 """The EndpointSlices that send load balancer traffic to the gateway nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.component.gateway.ingress_environment import (

@@ -1,7 +1,5 @@
 """Gateways and routes with a real API server: who reports their status, and the node serves them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.component.gateway.ingress_environment import (

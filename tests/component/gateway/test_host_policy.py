@@ -1,7 +1,5 @@
 """examples/ingress-hosts.yaml, in a real API server, covers every way in which an Ingress claims a host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The cleanup of ``IngressEnvironment``, whose leftovers would fail unrelated tests."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Ingresses in a real HAProxy: routing, and no lost requests during changes."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import signal

@@ -1,7 +1,5 @@
 """Ingress over IPv6, in IPv6-only and dual-stack clusters."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

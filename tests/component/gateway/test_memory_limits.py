@@ -1,7 +1,5 @@
 """Under real memory limits, the gateway and HAProxy leave out what does not fit, and keep serving."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

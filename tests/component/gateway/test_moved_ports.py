@@ -1,7 +1,5 @@
 """`gateway.http_port` and `https_port`, with a real API server, controller manager, gateway and HAProxy."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

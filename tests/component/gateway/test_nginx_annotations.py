@@ -1,7 +1,5 @@
 """The annotations of ingress-nginx, with a real API server, gateway and HAProxy."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

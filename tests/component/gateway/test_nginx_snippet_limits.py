@@ -1,7 +1,5 @@
 """No snippet breaks the configuration that all Ingresses share, in a real HAProxy."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.component.gateway.proxy import Proxy

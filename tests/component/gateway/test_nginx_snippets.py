@@ -1,7 +1,5 @@
 """Snippets, error pages and body limits of ingress-nginx, in a real HAProxy."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import subprocess

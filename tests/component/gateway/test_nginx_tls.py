@@ -1,7 +1,5 @@
 """Client certificates and TLS passthrough of Ingresses, in a real HAProxy."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from urllib.parse import unquote

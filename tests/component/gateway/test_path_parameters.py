@@ -1,7 +1,5 @@
 """A real HAProxy forwards no path that a servlet container would resolve to a protected one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.component.gateway.objects import ingress

@@ -1,7 +1,5 @@
 """In a real HAProxy, a protection that an Ingress asks for is met, or its requests fail."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 

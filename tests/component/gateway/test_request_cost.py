@@ -1,7 +1,5 @@
 """No set of patterns lets one request use much of HAProxy's CPU time, and ordinary patterns keep working."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Routes of Gateways in a real HAProxy."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

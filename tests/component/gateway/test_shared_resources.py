@@ -1,7 +1,5 @@
 """With a real API server, gateway and HAProxy, no tenant uses up connections, processes or listeners."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """In a real HAProxy, rejected objects fail closed, and namespaces keep their requests and certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import http.client

@@ -1,7 +1,5 @@
 """Hosts, auth URLs and endpoint changes, with a real API server, controller manager, gateway and HAProxy."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Any

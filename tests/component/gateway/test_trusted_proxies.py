@@ -1,7 +1,5 @@
 """The client's address behind another proxy, in a real HAProxy. The tests connect from loopback addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

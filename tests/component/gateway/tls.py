@@ -1,7 +1,5 @@
 """Certificates, Secrets and TLS clients for tests of Ingresses."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import ssl
@@ -51,7 +49,7 @@ def client_tls_context(directory, pair=None):
 def request_outcome(proxy, host, context, **headers):
     try:
         return proxy.pod("/", host, port=443, context=context, **headers)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return "no handshake"
 
 

@@ -1,7 +1,5 @@
 """Runs the roles' keepalived and HAProxy in network namespaces, in front of stand-ins for API servers."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

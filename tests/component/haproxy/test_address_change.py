@@ -1,7 +1,5 @@
 """The virtual IP changes as `up` does it, with the roles' keepalived and HAProxy."""
 
-from __future__ import annotations
-
 import signal
 import socket
 

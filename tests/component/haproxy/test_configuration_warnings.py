@@ -3,8 +3,6 @@
 A warning is how both announce that a later version will reject a configuration.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The role's HAProxy in front of real API servers and etcd tells slow servers from dead ones."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

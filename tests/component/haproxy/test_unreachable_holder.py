@@ -1,7 +1,5 @@
 """The API's virtual IP leaves a holder that clients cannot use, but not for another machine's fault."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math
@@ -32,7 +30,7 @@ for number in range(12000):
 """
 #: A response that takes longer has waited in the queue of `congested`. Only tier 3 has that fault.
 _UNCONGESTED_SECONDS = 0.3
-Fault = Callable[[Network, Machine], contextlib.AbstractContextManager[None]]
+type Fault = Callable[[Network, Machine], contextlib.AbstractContextManager[None]]
 
 
 @contextlib.contextmanager

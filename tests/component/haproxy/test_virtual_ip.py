@@ -1,7 +1,5 @@
 """The API's virtual IP under partitions, with the roles' keepalived and HAProxy and real ARP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The TLS ports of the kubelet, the scheduler and the controller manager have the API server's guards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

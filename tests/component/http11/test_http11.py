@@ -1,7 +1,5 @@
 """The small HTTP client and server, against each other and against peers that misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -12,7 +10,7 @@ from control_plane.lib.http import client as http_client
 from control_plane.lib.http import server as http
 from control_plane.lib.http.client import ConnectionBroken, Pool
 
-Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 @contextlib.asynccontextmanager
@@ -236,7 +234,7 @@ async def test_streamed_response_arrives_incrementally_and_ends_on_disconnect() 
     closed = asyncio.Event()
     resume = asyncio.Event()
 
-    async def lines() -> AsyncGenerator[bytes, None]:
+    async def lines() -> AsyncGenerator[bytes]:
         try:
             yield b"first\n"
             await resume.wait()
@@ -259,7 +257,7 @@ async def test_streamed_response_arrives_incrementally_and_ends_on_disconnect() 
 
 
 async def test_http10_client_gets_close_delimited_stream() -> None:
-    async def lines() -> AsyncGenerator[bytes, None]:
+    async def lines() -> AsyncGenerator[bytes]:
         yield b"all"
         yield b" of it"
 

@@ -1,7 +1,5 @@
 """A node with pods in network namespaces, and the real kube-proxy on it beside a real API server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node with two pods in network namespaces, and a machine outside."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A node with two pods in network namespaces, and the real kube-proxy process on it."""
 
-from __future__ import annotations
-
 import functools
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A dual-stack Service is reachable over both IP families, a single-stack one only over its own."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import socket

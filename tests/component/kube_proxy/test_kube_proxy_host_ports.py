@@ -1,7 +1,5 @@
 """A pod's hostPort, set up by the real portmap plugin, takes no traffic that is meant for a Service."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Runs if the kernel has IPVS. Otherwise ``make test-emulated`` runs it in an emulated machine that does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """How much of the kernel's state kube-proxy reads: other programs' tables, and the conntrack table."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

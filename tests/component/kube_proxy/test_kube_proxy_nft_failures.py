@@ -1,7 +1,5 @@
 """kube-proxy works beside the sets of a newer nft, and says so when it cannot write its rules."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """kube-proxy with the Service CIDRs, and with a Service that is too large."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

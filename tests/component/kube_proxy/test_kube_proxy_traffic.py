@@ -1,7 +1,5 @@
 """The real kube-proxy with real nft and iptables: every client reaches Services in both modes."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """EndpointSlices that no controller would write, and node addresses that appear later."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Helpers for tests that install add-ons in a development cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

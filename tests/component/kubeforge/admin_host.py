@@ -1,11 +1,9 @@
 """An admin host with scripted machines, for tests of rollouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -13,8 +11,6 @@ from control_plane.api.resources import NODES
 from control_plane.client.rest import Client
 from kubeforge.objects import admin_client
 from kubeforge.state import local as states
-
-Answer = TypeVar("Answer")
 
 
 class AdminHost:
@@ -26,7 +22,7 @@ class AdminHost:
             self.call_api(lambda api, name=name: api.create(NODES, {"metadata": {"name": name}}))
             self.set_ready_condition(name, "True", "all is well")
 
-    def call_api(self, request: Callable[[Client], Awaitable[Answer]]) -> Answer:
+    def call_api[Answer](self, request: Callable[[Client], Awaitable[Answer]]) -> Answer:
         async def with_api() -> Answer:
             async with admin_client.client(self.state) as api:
                 return await request(api)

@@ -1,7 +1,5 @@
 """An API server with two Nodes, to which tests apply the built-in objects."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """Makes the programs of the playbooks' collection importable and runnable."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

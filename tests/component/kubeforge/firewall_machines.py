@@ -1,7 +1,5 @@
 """Network namespaces in which the firewall's program runs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -83,7 +83,7 @@ class _Command(threading.Thread):
             session.write(marker)
             self.code = self._machines.serve(session) or 0
             session.write(marker)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass  # The admin host has hung up.
         finally:
             for file in self._files:

@@ -1,7 +1,5 @@
 """Fails one of the installer's requests, as an overloaded API server does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

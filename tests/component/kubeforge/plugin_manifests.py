@@ -1,7 +1,5 @@
 """The outlines of flannel's and Calico's manifests, and a workload, for clusters with simulated nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

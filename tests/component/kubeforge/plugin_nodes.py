@@ -4,8 +4,6 @@ They have no systemd and no container runtime. Their `systemctl`, and the Python
 record their arguments.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Runs the code of the newest release, from this repository's history, with this checkout's dependencies."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

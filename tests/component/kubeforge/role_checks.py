@@ -1,7 +1,5 @@
 """Checks role variables against the roles' argument specs."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -3,8 +3,6 @@
 Restarting that server on other data or with other keys stands in for the roles.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import datetime

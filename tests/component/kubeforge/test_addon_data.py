@@ -1,7 +1,5 @@
 """Removing or changing an add-on keeps its volumes, and users' objects in its CRDs and namespaces."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

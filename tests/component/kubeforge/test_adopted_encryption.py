@@ -3,8 +3,6 @@
 Restarting that server stands in for the roles, and a local SSH server for its machine.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Wheels need a package index, so tests/e2e/test_air_gap.py covers them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

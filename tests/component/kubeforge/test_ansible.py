@@ -1,7 +1,5 @@
 """The Ansible driver against the real ansible-playbook, run locally in its own directory."""
 
-from __future__ import annotations
-
 import getpass
 import grp
 import json

@@ -1,7 +1,5 @@
 """Backups are copied off a leaving machine. Each machine is an SSH server with its own /var/backups."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The admin host reads machines' backups from object storage by their `backup --list` names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The built-in images, on an admin host that has only what `pip install` provides."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tarfile

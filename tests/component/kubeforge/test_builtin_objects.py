@@ -1,7 +1,5 @@
 """Built-in objects, labels and taints follow the inventory, and what others added stays."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """What `down` deletes in a cloud while controllers keep recreating it, on a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """A CNI plugin's chart, with real Helm. The chart is our own, and reads the values that Cilium's gets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

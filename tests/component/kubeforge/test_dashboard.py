@@ -1,7 +1,5 @@
 """The `kubeforge dashboard` page: access control, and a large cluster in a real browser."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import json

@@ -1,7 +1,5 @@
 """With Calico or Cilium, new clusters get DNS pods that NetworkPolicies can select, and old ones stay."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Manifests are downloaded over real TLS as curl would fetch them, and within limits."""
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Draining pods and deleting Service load balancers before machines go, on a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

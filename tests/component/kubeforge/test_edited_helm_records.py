@@ -1,7 +1,5 @@
 """A namespace's users can edit a Helm add-on's records, which must affect nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

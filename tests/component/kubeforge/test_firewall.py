@@ -1,7 +1,5 @@
 """The machine firewall on a node between its pods and a cloud, all in network namespaces."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Iterator

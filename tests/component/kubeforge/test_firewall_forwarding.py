@@ -1,7 +1,5 @@
 """What a node with a default-deny firewall forwards to its pods. The neighbor has a route to them."""
 
-from __future__ import annotations
-
 import runpy
 from collections.abc import Iterator
 from pathlib import Path

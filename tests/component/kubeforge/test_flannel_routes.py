@@ -1,7 +1,5 @@
 """flannel's direct IPv6 routes give way to those through its tunnel, in a real kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The checks of what users need, against real API servers, controllers and a scheduler."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """`up --packages` respects `apt-mark hold`, with the real apt and dpkg in a temporary root."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`kubeforge images` with a runtime that only the CRI reaches: a real containerd at another socket."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

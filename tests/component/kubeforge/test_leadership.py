@@ -1,7 +1,5 @@
 """A changed standby becomes the leader. The schedulers and their Lease are real; SSH is simulated."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The disks are blank, so these tests replace the wait for the guest. ``tests/vm`` boots a real one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """The installer's programs on a machine work beside the sets of a newer nft, in a network namespace."""
 
-from __future__ import annotations
-
 import contextlib
 import runpy
 from collections.abc import Iterator

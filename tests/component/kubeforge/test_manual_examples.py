@@ -4,8 +4,6 @@ Inventories and their fragments go through the real loader, and manifests throug
 field validation. Any other YAML has to be listed in `_OTHER_YAML`, so that no example is skipped unnoticed.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

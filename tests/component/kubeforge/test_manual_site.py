@@ -1,7 +1,5 @@
 """The built manual in a real browser: its tables fit, it can be searched, and it needs no other host."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import http.server

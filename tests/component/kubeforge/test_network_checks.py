@@ -1,7 +1,5 @@
 """The checks of pod traffic and external names, in network namespaces and against real name servers."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

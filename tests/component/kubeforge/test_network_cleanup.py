@@ -1,7 +1,5 @@
 """The removal of a pod network's rules, IP sets and routes from a real kernel, in a network namespace."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What nodes do during a change of the CNI plugin, with real packets, rules and files."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -3,8 +3,6 @@
 The nodes have no machines, so their operations are only recorded; `test_network_plugin_machines` runs those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A protection that would break something is refused with its exceptions, but only until it is in force."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -1,7 +1,5 @@
 """Removing a node and using its name again, with the installer's certificates and a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

@@ -1,7 +1,5 @@
 """The nodes' defaults are refused where they would break running pods, with the lines that keep them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

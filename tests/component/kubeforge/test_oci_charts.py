@@ -1,7 +1,5 @@
 """Each Helm version installs and changes a chart from an OCI registry. Some report the download on stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Nodes get new pod ranges, with a real API server, controller manager and scheduler, and simulated nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import ipaddress
@@ -169,7 +167,7 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
         yield start_cluster
 
 
-Start = Callable[[int], Site]
+type Start = Callable[[int], Site]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The state directory, state archive and backup that the code of earlier releases writes."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import getpass

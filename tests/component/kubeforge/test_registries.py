@@ -1,7 +1,5 @@
 """A real containerd pulls from registries on loopback, with `registries` as the role writes it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

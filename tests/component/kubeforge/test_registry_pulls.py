@@ -1,7 +1,5 @@
 """Images are pulled for the air gap file from registries that behave like the public ones."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

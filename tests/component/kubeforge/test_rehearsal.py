@@ -1,7 +1,5 @@
 """Rehearsals of real etcd snapshots, which are taken over SSH on loopback."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`kubeforge images required` lists an inventory's images without a cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

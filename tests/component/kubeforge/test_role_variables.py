@@ -1,7 +1,5 @@
 """Role variables match the roles' argument specs, which site.yml does not check on every run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

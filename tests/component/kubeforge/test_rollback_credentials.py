@@ -1,7 +1,5 @@
 """A rollback to 0.5 leaves credentials and RoleBindings that its controllers can work with."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 import ssl

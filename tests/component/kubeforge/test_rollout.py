@@ -1,7 +1,5 @@
 """Machines are updated in waves, based on the node status from a real API server."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

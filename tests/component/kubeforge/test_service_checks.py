@@ -1,7 +1,5 @@
 """The checks of rollouts and `status`, against real services in a network namespace."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The manual's recipe for signed images, with cosign, Debian's registry and the API server."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

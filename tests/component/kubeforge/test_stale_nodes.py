@@ -1,7 +1,5 @@
 """The Node of a machine that was replaced while the API was down."""
 
-from __future__ import annotations
-
 import datetime
 import threading
 import time

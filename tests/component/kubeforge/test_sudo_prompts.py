@@ -1,7 +1,5 @@
 """Ansible answers both kinds of sudo, over SSH and locally. `make test-resolute` has the real sudo-rs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -29,7 +27,7 @@ for attempt in 1 2 3; do
 done
 exit 1
 """
-RunTask = Callable[[str, str, str], tuple[events.Failure, ...]]
+type RunTask = Callable[[str, str, str], tuple[events.Failure, ...]]
 
 
 @pytest.fixture

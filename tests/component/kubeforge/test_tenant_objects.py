@@ -1,7 +1,5 @@
 """What a namespace's users and kubelets write does not stop an operation, or aim it at others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

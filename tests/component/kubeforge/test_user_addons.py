@@ -1,7 +1,5 @@
 """Add-ons in a real cluster are installed, restored after drift and removed, by kubectl and helm."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

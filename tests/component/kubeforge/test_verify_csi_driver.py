@@ -1,7 +1,5 @@
 """The `verify` stage waits for the cloud's CSI driver, with a real API server and no kubelet."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """How long the `verify` stage waits for its test pod, with a real API server and no kubelet."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The `verify` stage with a real API server whose connections fail for a while."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from urllib.parse import urlsplit

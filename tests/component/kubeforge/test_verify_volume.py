@@ -1,7 +1,5 @@
 """The verification's volume, on an API server without controllers. An installed cluster really mounts it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

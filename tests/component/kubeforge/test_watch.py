@@ -1,11 +1,8 @@
 """The process that scales node pools, with a real API server, a scheduler and simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -17,7 +14,6 @@ from kubeforge.dev import launch
 from kubeforge.watch.autoscaler_client import Autoscaler
 from tests.support.waiting import eventually
 
-Answer = TypeVar("Answer")
 POOL = messages.Pool(
     name="burst",
     min=0,
@@ -34,7 +30,9 @@ def cluster() -> Iterator[launch.RunningCluster]:
         yield running
 
 
-def call_api(cluster: launch.RunningCluster, request: Callable[[rest.Client], Awaitable[Answer]]) -> Answer:
+def call_api[Answer](
+    cluster: launch.RunningCluster, request: Callable[[rest.Client], Awaitable[Answer]]
+) -> Answer:
     async def with_api() -> Answer:
         async with rest.Client(config.load_kubeconfig(str(cluster.kubeconfig)), user_agent="test") as api:
             return await request(api)

@@ -1,7 +1,5 @@
 """The real package index has what the services need on every machine that may become a node."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

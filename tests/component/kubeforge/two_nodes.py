@@ -1,7 +1,5 @@
 """An API server with two Nodes and no kubelets, for tests that evict pods."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Change notifications for a driver's watches. Several may be open, as a killed kubelet leaves one."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 ``calls`` has the method and ResourceClaim of every call. ``refuses`` is the error for the next calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path

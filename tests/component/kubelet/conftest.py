@@ -1,7 +1,5 @@
 """One containerd, one API server and one kubelet for all tests here. They need root and containerd."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Iterator

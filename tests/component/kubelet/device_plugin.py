@@ -3,8 +3,6 @@
 It uses the official gRPC library. ``calls`` has the kubelet's requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path

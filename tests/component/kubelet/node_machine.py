@@ -3,8 +3,6 @@
 Everything uses one temporary directory and its own cgroup, bridge and ports, and is removed afterwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Commands for test pods, and readers of their status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

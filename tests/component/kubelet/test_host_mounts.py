@@ -1,7 +1,5 @@
 """Removing a pod's directory never reaches what is mounted in it. Needs root, but no container runtime."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

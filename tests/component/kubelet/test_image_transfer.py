@@ -1,7 +1,5 @@
 """Images are imported into and exported from a real containerd over SSH."""
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +15,7 @@ from tests.support.ssh_server import SshServer
 from tests.support.waiting import eventually
 from tests.unit.kubeforge.images import made
 
-MachineAndState = tuple[model.Machine, states.ClusterState]
+type MachineAndState = tuple[model.Machine, states.ClusterState]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """A kubelet joins with a bootstrap token and gets its certificates through CSRs."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

@@ -1,7 +1,5 @@
 """CSI and local PersistentVolumes with a real kubelet and containerd. The test binds and attaches."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

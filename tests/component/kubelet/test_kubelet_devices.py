@@ -1,7 +1,5 @@
 """What pods get from device plugins, on a real kubelet and containerd."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

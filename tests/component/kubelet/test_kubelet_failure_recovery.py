@@ -1,7 +1,5 @@
 """On real containerd: deleted references, kubelet or runtime exits, slow failures, pod removal."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

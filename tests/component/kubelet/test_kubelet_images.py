@@ -1,7 +1,5 @@
 """Private images: a real kubelet and containerd pull from a registry that requires credentials."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

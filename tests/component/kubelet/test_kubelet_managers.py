@@ -1,7 +1,5 @@
 """Exclusive CPUs and memory on a real containerd. Two CPUs suffice: one reserved, one for a pod."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

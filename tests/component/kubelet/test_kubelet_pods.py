@@ -1,7 +1,5 @@
 """Pods run by a real kubelet on a real containerd, with a real API server."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An agent on the node asks the kubelet itself for its pods."""
 
-from __future__ import annotations
-
 import grpc
 
 from tests.component.kubelet.node_machine import Node

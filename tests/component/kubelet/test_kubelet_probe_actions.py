@@ -1,7 +1,5 @@
 """Probe actions over the network, against real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

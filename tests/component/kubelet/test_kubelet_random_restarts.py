@@ -3,8 +3,6 @@
 ``KUBELET_FAULTS_SEEDS=2,3,4`` tests other seeds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

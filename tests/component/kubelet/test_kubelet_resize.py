@@ -1,7 +1,5 @@
 """In-place resize on a real container runtime."""
 
-from __future__ import annotations
-
 from tests.component.kubelet.node_machine import Node
 from tests.component.kubelet.pods import pod_condition
 

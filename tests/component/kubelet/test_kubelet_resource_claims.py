@@ -1,7 +1,5 @@
 """DRA devices with a real kubelet and containerd. The test acts as the scheduler."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

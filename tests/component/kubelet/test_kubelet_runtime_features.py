@@ -1,7 +1,5 @@
 """Features that need special runtime or machine support work, or report a one-line error."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

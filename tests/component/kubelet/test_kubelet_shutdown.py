@@ -1,7 +1,5 @@
 """Graceful node shutdown on a real containerd: pods terminate in order, then shutdown proceeds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

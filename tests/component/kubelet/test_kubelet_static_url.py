@@ -1,7 +1,5 @@
 """Static pods from a URL on a real containerd, and what the read-only port reports about them."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a collector sees of a pod's start on a real kubelet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

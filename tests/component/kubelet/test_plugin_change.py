@@ -1,7 +1,5 @@
 """The runtime's part of a change of the CNI plugin, with a real kubelet and containerd."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Before the kubelet starts with another container runtime, the pods of the previous one stop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.node.kubelet import leave_runtime

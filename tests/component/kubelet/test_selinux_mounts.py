@@ -1,7 +1,5 @@
 """CSI requests on a node with SELinux. The machine is a directory, and nothing is mounted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

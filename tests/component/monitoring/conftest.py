@@ -1,3 +1,1 @@
-from __future__ import annotations
-
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)

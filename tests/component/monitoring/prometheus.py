@@ -1,7 +1,5 @@
 """A real Prometheus, configured from the chart's values as the Prometheus Operator would."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Scrapes a component's metrics, and answers questions about them."""
 
-from __future__ import annotations
-
 import ssl
 import urllib.request
 

@@ -1,7 +1,5 @@
 """The alert rules in the chart's values, evaluated by promtool."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The metrics of a real API server, scheduler and controller manager follow what happens in the cluster."""
 
-from __future__ import annotations
-
 import base64
 import http.server
 import json
@@ -25,7 +23,7 @@ PODS = "/api/v1/namespaces/default/pods"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 BATCH = "/apis/batch/v1/namespaces/default"
 WEBHOOK_SECONDS = 0.2
-Metrics = Callable[[str], Scrape]
+type Metrics = Callable[[str], Scrape]
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,5 @@
 """metrics-relay between a real Prometheus, API server and component."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

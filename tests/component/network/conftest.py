@@ -1,7 +1,5 @@
 """A node with kube-network and kube-proxy, a real API server, and pods on this and another node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

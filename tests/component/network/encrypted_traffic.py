@@ -1,7 +1,5 @@
 """Runs the node network's encryption, and captures the traffic between nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any, cast

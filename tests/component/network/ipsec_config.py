@@ -1,7 +1,5 @@
 """The configuration of nodes in tests of IPsec."""
 
-from __future__ import annotations
-
 import datetime
 
 from control_plane.client.config import ClientConfig

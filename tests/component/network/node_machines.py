@@ -1,7 +1,5 @@
 """Network namespaces that act as nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

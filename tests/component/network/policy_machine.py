@@ -1,7 +1,5 @@
 """A node under NetworkPolicies: real traffic between pods of one node, of another one, and the outside."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal
@@ -205,7 +203,7 @@ class PolicyNode(ProxyNode):
         """The response on a new connection from a pod, outside or the node. Empty if it fails to connect."""
         try:
             return self.request_from(source, address, port, timeout=timeout, **options)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return []
 
     def can_reach(self, source: str, target: str, port: int = 8080, **options: Any) -> bool:

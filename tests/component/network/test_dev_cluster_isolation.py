@@ -3,8 +3,6 @@
 Everything runs in a private network namespace. All IPv4 addresses are local in it and lead to one trap.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

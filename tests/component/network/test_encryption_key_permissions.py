@@ -1,7 +1,5 @@
 """What a node's network service may publish about its key, under an installed cluster's objects."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

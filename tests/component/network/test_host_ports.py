@@ -1,7 +1,5 @@
 """hostPorts come back after a firewall flush, with the real CNI plugins in network namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

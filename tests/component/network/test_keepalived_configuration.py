@@ -1,7 +1,5 @@
 """The real keepalived accepts kube-network's configuration without a warning."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

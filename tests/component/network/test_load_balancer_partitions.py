@@ -1,7 +1,5 @@
 """LoadBalancer IPs under partitions, with kube-network's keepalived configuration and real ARP and NDP."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """kube-network works beside the sets of a newer nft, which a host-network pod can create."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node's BIRD, as kube-network configures it, and a router's BIRD in another network namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator

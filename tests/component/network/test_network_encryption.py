@@ -3,8 +3,6 @@
 The kernel does not need WireGuard: wireguard-go creates the devices, and the agent does everything else.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

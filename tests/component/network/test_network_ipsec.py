@@ -4,8 +4,6 @@ The kernel does not need IPsec, because strongSwan's kernel-libipsec plugin encr
 tunnel the machines' own addresses, so only `make test-emulated` tests node-to-pod traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import os

@@ -1,7 +1,5 @@
 """All pods reach each other across three machines in network namespaces, with real CNI plugins."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

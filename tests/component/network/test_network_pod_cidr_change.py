@@ -1,7 +1,5 @@
 """Pods in an old and a new pod CIDR reach each other with their own addresses, and policies apply to both."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The real kube-network with the real nft enforces NetworkPolicies on real traffic."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

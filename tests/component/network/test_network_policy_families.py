@@ -1,7 +1,5 @@
 """NetworkPolicies are enforced for IPv6 as for IPv4 in a dual-stack cluster."""
 
-from __future__ import annotations
-
 from tests.component.network.policy_machine import ADDRESSES6, PolicyNode, label_selector
 
 

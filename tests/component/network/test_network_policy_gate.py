@@ -1,7 +1,5 @@
 """Under NetworkPolicies, a pod gets its sandbox only if kube-network will install its rules."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Damage to an nftables table is distinguished from other programs' changes to their own tables."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Three machines and a client on one Ethernet link, as network namespaces that run the real keepalived."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

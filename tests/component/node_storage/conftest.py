@@ -1,7 +1,5 @@
 """One API server, controller manager and node for all tests here. They need root."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ It uses the add-on's own objects, so its identity and permissions are those of a
 It has the capabilities and the umask of its unit.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The copier of snapshots and clones, run with the capabilities and the umask of the unit node-storage."""
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

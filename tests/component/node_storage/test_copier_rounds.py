@@ -1,7 +1,5 @@
 """A later round of the copier finds every kind of change, and reads nothing else."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

@@ -1,7 +1,5 @@
 """PVCs get volumes on the node's local disk, and keep them whatever happens to the service."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

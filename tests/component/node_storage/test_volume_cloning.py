@@ -1,7 +1,5 @@
 """PVCs are cloned from another PVC or restored from a snapshot, on the node that has the source."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors

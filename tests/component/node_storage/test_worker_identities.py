@@ -1,7 +1,5 @@
 """What root on a worker can do with that machine's credentials, under the objects that `up` installs."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import AsyncIterator, Awaitable, Iterator

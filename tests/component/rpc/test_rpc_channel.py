@@ -1,7 +1,5 @@
 """Our gRPC client against the official gRPC server, and against peers scripted frame by frame."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct
@@ -19,7 +17,7 @@ from control_plane.lib.grpc.connection import WINDOW
 from control_plane.lib.grpc.frames import encode_frame
 from control_plane.lib.grpc.status import Code, RpcError
 
-Handler = Callable[[bytes, Any], Awaitable[bytes]]
+type Handler = Callable[[bytes, Any], Awaitable[bytes]]
 
 
 async def echo(request: bytes, context: Any) -> bytes:
@@ -140,7 +138,7 @@ def test_unsupported_grpc_target_is_rejected(target: str) -> None:
 
 # -- scripted peers
 
-Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 SETTINGS = encode_frame(4, 0, 0, b"")
 STATUS = (("grpc-status", "0"),)
 

@@ -1,7 +1,5 @@
 """Our gRPC server against the official gRPC client, and against peers that use other protocols."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Uploads to and downloads from an S3 server that checks credentials and uses TLS with its own CA."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

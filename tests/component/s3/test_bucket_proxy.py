@@ -1,7 +1,5 @@
 """The S3 client sends its requests through the cluster's HTTP proxy."""
 
-from __future__ import annotations
-
 import base64
 import socket
 from concurrent import futures

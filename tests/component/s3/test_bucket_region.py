@@ -1,7 +1,5 @@
 """A bucket in AWS is found in its own region, whichever one the settings name."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 from collections.abc import Iterator

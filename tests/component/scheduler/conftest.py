@@ -1,7 +1,5 @@
 """The real kube-scheduler and API server, with Node objects that have no machines behind them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 Each kind has a separate watch, so a pod could otherwise overtake the nodes that were created for it.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import urllib.request

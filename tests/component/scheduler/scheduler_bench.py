@@ -1,7 +1,5 @@
 """Starts schedulers, creates nodes and pods, and checks where the pods are scheduled."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A service with an invalid command line or file prints one clear line and exits with code 1."""
 
-from __future__ import annotations
-
 import functools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A service that runs out of memory restarts, and pauses only a namespace whose objects have filled it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

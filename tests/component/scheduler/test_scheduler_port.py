@@ -1,7 +1,5 @@
 """What the scheduler's port serves, and to whom."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import urllib.error

@@ -1,7 +1,5 @@
 """The scheduler as users see it: pod placement, unschedulable reasons and failure recovery."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Pods with ResourceClaims, using the scheduler's permissions. The test acts as the DRA driver."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Pods with PVCs: volumes are found or provisioned where the pod runs. The test acts as binder."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.component.scheduler.scheduler_bench import Bench

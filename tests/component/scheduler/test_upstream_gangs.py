@@ -3,8 +3,6 @@
 Source: kubernetes/test/e2e/scheduling (gang_scheduling.go, workload_aware_preemption.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ together. The test acts as the driver.
 Source: kubernetes/test/e2e/dra/dra.go (the contexts "control plane").
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

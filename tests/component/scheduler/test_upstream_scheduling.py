@@ -4,8 +4,6 @@ Source: kubernetes/test/e2e/scheduling (predicates.go, preemption.go, priorities
 conformance specs are in ``tests/conformance``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

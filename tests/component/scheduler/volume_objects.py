@@ -1,7 +1,5 @@
 """PVCs and PersistentVolumes for tests of the scheduler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.component.scheduler.scheduler_bench import Bench

@@ -1,7 +1,5 @@
 """A control plane and two nodes with their real programs, which the installer reaches without SSH."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import json
@@ -32,7 +30,7 @@ from tests.component.node_storage import storage_node
 from tests.support import releases, waiting
 
 NODES = ("n1", "n2")
-Volumes = Callable[..., str]
+type Volumes = Callable[..., str]
 """The fixture that runs `kubeforge volumes`, and returns its output."""
 #: Stands in for systemd, which passes the listening socket as descriptor 3.
 _ACTIVATE = "import os, sys; os.dup2(int(sys.argv[1]), 3); os.execv(sys.executable, sys.argv[2:])"

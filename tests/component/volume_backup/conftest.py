@@ -1,7 +1,5 @@
 """One site for each test file, with a directory as its backup target. The tests need root and restic."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Stands in for a pod: a cgroup with real processes, and the mount of its volume."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import uuid

@@ -1,7 +1,5 @@
 """Reaches the parts of a site directly: a node's configuration and client, a PVC and a repository."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import http.client

@@ -1,7 +1,5 @@
 """Stands in for the scheduler and the kubelets of a site's pods, each of which has one PVC."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

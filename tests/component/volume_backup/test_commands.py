@@ -1,7 +1,5 @@
 """`kubeforge volumes`, as an administrator runs it. Only SSH, and with it the cluster's lock, is left out."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Volumes are copied through volume-store, which lets a node add to its own repositories and no more."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import hashlib

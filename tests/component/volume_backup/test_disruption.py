@@ -1,7 +1,5 @@
 """Moves and restores treat a workload as a drain does."""
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Whatever a worker uploads or replies, its earlier copies, other nodes' volumes and its removal are safe."""
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import json

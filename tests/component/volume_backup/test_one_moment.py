@@ -1,7 +1,5 @@
 """Backups, snapshots and clones of a volume in use are of one moment, and the pause harms no workload."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import logging

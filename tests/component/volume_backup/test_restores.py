@@ -1,7 +1,5 @@
 """A volume comes back wherever it has fitted, and one node's trouble is not that of the others."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

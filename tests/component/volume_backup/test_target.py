@@ -1,7 +1,5 @@
 """What the target really holds, and how a directory's copies leave a control-plane machine."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Restores and moves keep the PVC, and lose no data wherever they are interrupted."""
 
-from __future__ import annotations
-
 import datetime
 import itertools
 import os

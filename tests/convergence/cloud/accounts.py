@@ -4,8 +4,6 @@ The normalized form has names instead of the IDs and addresses that the cloud ch
 machines of each pool from 1. Everything else has to be equal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -24,7 +22,7 @@ from tests.component.kubeforge.cloud.aws_cloud import AwsCloud
 from tests.convergence.cloud import aws_content, examples
 
 #: The resources, and the names of their IDs and addresses.
-Content = tuple[list[Any], dict[str, str]]
+type Content = tuple[list[Any], dict[str, str]]
 #: Values that the cloud or the provider generates, and the private addresses of machines.
 _GENERATED = re.compile(
     r'"(etag|fingerprint|labelFingerprint|uniqueId|principalId|clientId|roleAssignmentName)": "[^"]*"'

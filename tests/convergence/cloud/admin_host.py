@@ -1,7 +1,5 @@
 """Runs the cloud's part of `plan`, `up` and `down`. Nothing is installed on the simulated machines."""
 
-from __future__ import annotations
-
 import datetime
 import json
 from pathlib import Path

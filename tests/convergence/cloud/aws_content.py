@@ -1,7 +1,5 @@
 """Reads everything that a stack can create from a simulated AWS account, through its API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulated account of the cloud that a test's parameter `cloud` names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 A setting is named by its dotted path. `cloud.pools.KEY` sets a key of the pool `work`.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os
@@ -18,8 +16,8 @@ from tests.convergence import pairwise
 
 SEED = int(os.environ.get("CONVERGENCE_SEED", "1"))
 CLOUDS = ("aws", "gcp", "azure")
-Settings = Mapping[str, Any]
-Row = Mapping[str, str]
+type Settings = Mapping[str, Any]
+type Row = Mapping[str, str]
 
 #: Settings that have no example, with the reason.
 EXEMPTIONS = {

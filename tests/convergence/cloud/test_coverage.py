@@ -1,7 +1,5 @@
 """Every cloud setting has an example, and the walks' inventories are valid and cover every pair."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

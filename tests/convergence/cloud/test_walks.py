@@ -1,7 +1,5 @@
 """A cloud account depends only on the last inventory, with Pulumi's real engine and simulated accounts."""
 
-from __future__ import annotations
-
 import difflib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Scenarios of the controllers for accounts, certificates and policies."""
 
-from __future__ import annotations
-
 import base64
 
 from cryptography import x509

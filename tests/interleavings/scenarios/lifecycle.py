@@ -1,7 +1,5 @@
 """Scenarios of the controllers that clean up."""
 
-from __future__ import annotations
-
 from tests.interleavings.cluster import KUBELETS
 from tests.interleavings.run import GARBAGE_COLLECTOR
 from tests.interleavings.scenarios.manifests import crd, manifest, node, pod

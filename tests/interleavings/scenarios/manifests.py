@@ -1,7 +1,5 @@
 """The manifests that several areas use."""
 
-from __future__ import annotations
-
 from control_plane.dev.simulation import behaviour
 from tests.interleavings.user import BUILT_IN
 

@@ -1,7 +1,5 @@
 """Scenarios of the node controllers and of the kubelet's API side."""
 
-from __future__ import annotations
-
 from control_plane.dev.simulation.nodes import LOST, STATE_ANNOTATION
 from tests.interleavings.cluster import KUBELETS, KUBELETS_WITH_HEARTBEATS, NODE_STATUS
 from tests.interleavings.scenarios.manifests import node, pod

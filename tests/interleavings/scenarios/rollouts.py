@@ -1,7 +1,5 @@
 """Scenarios that bring workloads to the limits in `tests/support/promises.py`."""
 
-from __future__ import annotations
-
 from tests.interleavings.cluster import KUBELETS, SCHEDULER
 from tests.interleavings.scenarios.manifests import manifest, node, pod, template, workload
 from tests.interleavings.scenarios.services import service

@@ -1,7 +1,5 @@
 """Scenarios of the scheduler, and of the controllers for devices and PodGroups."""
 
-from __future__ import annotations
-
 from tests.interleavings.cluster import KUBELETS, SCHEDULER
 from tests.interleavings.scenarios import manifests
 from tests.interleavings.scenarios.manifests import claim_spec, manifest, mounts, node, volume

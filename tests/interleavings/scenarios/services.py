@@ -1,7 +1,5 @@
 """Scenarios of the controllers for Services, Ingresses and Gateways."""
 
-from __future__ import annotations
-
 from tests.interleavings.cluster import KUBELETS
 from tests.interleavings.scenarios.manifests import crd, manifest, node, pod
 from tests.interleavings.user import User, scenario

@@ -1,7 +1,5 @@
 """Scenarios of the volume controllers."""
 
-from __future__ import annotations
-
 from control_plane.api import node_storage
 from control_plane.dev.simulation import volumes
 from tests.interleavings.cluster import KUBELETS, PROVISIONER

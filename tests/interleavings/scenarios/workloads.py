@@ -1,7 +1,5 @@
 """Scenarios of the controllers that run pods."""
 
-from __future__ import annotations
-
 from tests.interleavings.cluster import KUBELETS, SCHEDULER
 from tests.interleavings.scenarios.manifests import claim_spec, manifest, node, pod, template, workload
 from tests.interleavings.user import User, scenario

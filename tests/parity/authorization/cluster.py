@@ -11,8 +11,6 @@ The users that ``scenarios.USERS`` names have these permissions:
 | administrator | cluster-admin |
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import http.server

@@ -1,13 +1,11 @@
 """Recognizes the accepted differences. None of them lets a request through that upstream 1.36 forbids."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
 from tests.parity.authorization.scenarios import STREAMS, Request
 
-Outcome = dict[str, Any]
+type Outcome = dict[str, Any]
 _NODE_EVENTS = r"system:node:\w+\|(create|update|patch)\|events\.k8s\.io\|v1\|\w*\|events\|\w*\|\|allow"
 
 

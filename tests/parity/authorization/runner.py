@@ -3,8 +3,6 @@
 Writes are dry runs, so that every request meets the same objects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Generates requests from discovery. A scenario's name is the request: ``USER METHOD TARGET [UPGRADE]``."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Container, Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Both API servers allow, forbid, route and audit the same requests in the same way."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.parity import outcomes

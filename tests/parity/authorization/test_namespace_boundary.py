@@ -1,8 +1,6 @@
 """Whatever a user with only a RoleBinding sends, nothing outside that namespace is returned, changed or
 contacted. These tests need no upstream binary."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

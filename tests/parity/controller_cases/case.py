@@ -1,7 +1,5 @@
 """What a scripted case can do. Objects are addressed by kind and name, in the case's own namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -18,7 +16,7 @@ from tests.parity.controller_cases.cluster import CaseCluster
 from tests.parity.controllers.cluster import REJECT_LABEL
 from tests.parity.controllers.steps import pod_spec
 
-Kind = str | GroupVersionResource
+type Kind = str | GroupVersionResource
 #: Separates a note's name from the accepted difference that may explain it.
 ACCEPTED = " accepted:"
 _TIMEOUT = 60.0

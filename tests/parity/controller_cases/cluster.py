@@ -1,7 +1,5 @@
 """Runs the controller manager that a suite asks for, and keeps the history of each case's objects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -12,8 +12,6 @@
 ``case.py`` has everything that a case can do.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 from collections.abc import Awaitable, Callable, Mapping
@@ -22,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 DIRECTORY = Path(__file__).with_name("cases")
-Function = Callable[..., Awaitable[None]]
+type Function = Callable[..., Awaitable[None]]
 
 
 @dataclass(frozen=True)

@@ -3,8 +3,6 @@
 ``-k`` selects a file of cases, and ``PARITY_CASES`` is a regular expression that selects cases by name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

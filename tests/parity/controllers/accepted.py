@@ -1,7 +1,5 @@
 """Compares a sequence's states, and sets aside what ``accepted_differences.yaml`` explains."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 

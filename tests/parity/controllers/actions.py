@@ -1,7 +1,5 @@
 """Applies a sequence's actions: those of users, and those of the kubelet, scheduler and CSI sidecars."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any

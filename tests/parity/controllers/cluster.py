@@ -1,7 +1,5 @@
 """Runs either controller manager on our API server, and detects when it has nothing left to do."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

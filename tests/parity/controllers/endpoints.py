@@ -1,7 +1,5 @@
 """Generates sequences for the Endpoints, EndpointSlice and mirroring controllers."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

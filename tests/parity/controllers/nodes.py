@@ -1,7 +1,5 @@
 """Generates sequences for node life cycle, taint eviction, pod garbage collection and IPAM."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replays a cluster's writes in their order, to check the promises in ``tests/support/promises.py``."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Runs many sequences in lock step, each in its own namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict
@@ -28,7 +26,7 @@ from tests.parity.controllers.steps import (
 from tests.parity.implementations import Implementation
 
 #: The settled state after each step, by the sequence's name.
-Outcomes = dict[str, list[State]]
+type Outcomes = dict[str, list[State]]
 #: Upstream's controllers batch some changes for a second.
 _QUIET_SECONDS = 2.5
 

@@ -1,7 +1,5 @@
 """Names the generated sequences. A name such as ``job-17`` is also the sequence's seed."""
 
-from __future__ import annotations
-
 import random
 
 from tests.parity.controllers import endpoints, nodes, volumes, workloads

@@ -1,7 +1,5 @@
 """Reduces a sequence that differs to the actions that matter, and prints it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec
@@ -10,7 +8,7 @@ from tests.parity.controllers.accepted import Comparison
 from tests.parity.controllers.steps import LAST_STEP, RESTART_STEP, Sequence
 
 #: Runs sequences on both implementations.
-Compare = Callable[[Mapping[str, Sequence]], dict[str, Comparison]]
+type Compare = Callable[[Mapping[str, Sequence]], dict[str, Comparison]]
 _ROUNDS = 4
 
 

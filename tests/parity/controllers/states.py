@@ -3,8 +3,6 @@
 A state maps ``Kind/name field.path`` to a value. Random names, UIDs, hashes and times are replaced.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter, defaultdict
@@ -14,7 +12,7 @@ from typing import Any
 
 from control_plane.api.meta import Object, name_of, uid_of
 
-State = dict[str, Any]
+type State = dict[str, Any]
 NAMESPACE = re.compile(r"seq\d{4}")
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _VERSION = re.compile(r'"resourceVersion": "\d+"')

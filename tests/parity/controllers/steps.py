@@ -5,8 +5,6 @@ many can run in lock step. ``PREFIX`` in any string stands for the sequence's na
 of its cluster-scoped objects.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -25,7 +23,7 @@ RESTART_STEP = 6
 #: This one is too. Only afterwards does the pod garbage collector run, because it acts on a timer.
 LAST_STEP = STEPS - 1
 #: An object's name, its position among the sequence's objects of that kind, or "*" for all of them.
-Target = str | int
+type Target = str | int
 
 
 class Action(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -37,8 +35,8 @@ class Action(msgspec.Struct, frozen=True, omit_defaults=True):
     body: Any = None
 
 
-Step = list[Action]
-Sequence = list[Step]
+type Step = list[Action]
+type Sequence = list[Step]
 
 
 def create(kind: str, name: str, metadata: dict[str, Any] | None = None, **fields: Any) -> Action:

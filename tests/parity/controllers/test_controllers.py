@@ -1,7 +1,5 @@
 """Both controller managers bring the same sequences of steps to the same objects and Event reasons."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

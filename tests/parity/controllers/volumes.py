@@ -1,7 +1,5 @@
 """Generates sequences for the binder, the protection and ephemeral volume controllers, and attach/detach."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

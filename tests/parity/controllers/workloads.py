@@ -1,7 +1,5 @@
 """Generates sequences for the workload controllers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any
@@ -31,7 +29,7 @@ from tests.parity.controllers.steps import (
 LABELS = {"app": "web"}
 SELECTOR = {"matchLabels": LABELS}
 _POD_WRITES = ("CREATE-pods", "DELETE-pods", "UPDATE-pods")
-Choices = dict[Callable[[], Step], int]
+type Choices = dict[Callable[[], Step], int]
 
 
 def _pod_template(**fields: Any) -> dict[str, Any]:

@@ -1,7 +1,5 @@
 """Scenarios for a CRD with three versions, of which v1 is stored at first."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """One scenario's CRD, its requests, and their normalized responses."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

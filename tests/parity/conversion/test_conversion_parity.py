@@ -1,7 +1,5 @@
 """Both API servers convert custom resources between versions in the same way."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

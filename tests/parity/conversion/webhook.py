@@ -1,7 +1,5 @@
 """A conversion and admission webhook whose behavior each scenario scripts for its own API group."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.server
@@ -14,7 +12,7 @@ from typing import Any
 
 from tests.parity.api_server import Pki
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 #: The name of the number in the spec, by version.
 SIZE_FIELD = {"v1": "size", "v2": "count", "v3": "amount"}
 

@@ -1,7 +1,5 @@
 """Names the accepted difference between two outcomes of a request."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """A schema and changes that random ones seldom produce."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.parity.custom_resources.schemas import EMBEDDED, LIST_TYPE, MAP_KEYS, PRESERVE, RULES

@@ -1,7 +1,5 @@
 """Sends the scenarios' requests to an API server, and normalizes its responses."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

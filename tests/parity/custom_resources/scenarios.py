@@ -8,8 +8,6 @@
 | ``format-NAME`` | validates a list of misspelled strings |
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any, NamedTuple

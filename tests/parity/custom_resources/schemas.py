@@ -1,14 +1,12 @@
 """Generates structural schemas with constraints, defaults and CEL rules, and ways to damage them."""
 
-from __future__ import annotations
-
 import copy
 import random
 from typing import Any
 
 from tests.parity.custom_resources import strings
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 PRESERVE, EMBEDDED = "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"
 INT_OR_STRING, RULES = "x-kubernetes-int-or-string", "x-kubernetes-validations"
 LIST_TYPE, MAP_KEYS = "x-kubernetes-list-type", "x-kubernetes-list-map-keys"

@@ -1,7 +1,5 @@
 """Strings for each format of a CRD schema, and random misspellings of them."""
 
-from __future__ import annotations
-
 import random
 
 #: Valid and nearly valid values.

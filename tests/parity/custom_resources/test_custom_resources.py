@@ -1,7 +1,5 @@
 """Both API servers give the same verdicts on random schemas, objects and updates."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Generates values that nearly fit a schema, and small changes of them."""
 
-from __future__ import annotations
-
 import copy
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Both API servers classify requests in the same way, and treat priority levels without seats alike."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.parity import outcomes

@@ -3,8 +3,6 @@
 Nothing is connected to this computer's own network.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools
@@ -32,7 +30,7 @@ _FLOWS = 48
 _SILENCE = 4.0
 _SO_RCVBUFFORCE = 33
 #: A client and the address and port that it connects to.
-Probe = tuple[str, str, int]
+type Probe = tuple[str, str, int]
 
 
 class Network(contextlib.ExitStack):

@@ -1,7 +1,5 @@
 """Generates Services and EndpointSlices from a seed. Every Service has a TCP and a UDP port."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A scenario's outcome has, for each client and each address of its Service, wheth
 get UDP flows and which source address they see. It is taken again after the EndpointSlices are replaced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,13 +1,11 @@
 """Recognizes the kubelet's entries of ``accepted_differences.yaml`` in a pair of outcomes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 
 from tests.parity.kubelet.scenarios import Scenario
 
-Outcome = Mapping[str, str]
+type Outcome = Mapping[str, str]
 
 
 def differences(scenario: Scenario, upstream: Outcome, ours: Outcome) -> dict[str, str | None]:

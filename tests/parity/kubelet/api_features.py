@@ -1,7 +1,5 @@
 """Scenarios in which something acts on a pod: admission, an update, or a request to the kubelet's API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ An outcome maps keys such as ``fault.calls`` to texts. A stage is over when the 
 ones, or else when nothing has changed for longer than any of the kubelet's retry delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -37,7 +35,7 @@ from tests.parity.kubelet.probe_servers import ProbeServers
 from tests.parity.kubelet.runtime import PodRecord, Runtime
 from tests.parity.kubelet.scenarios import NAMESPACE, NODE, PROBE_PORT, Scenario, container
 
-Outcomes = dict[str, dict[str, str]]
+type Outcomes = dict[str, dict[str, str]]
 _QUIET_SECONDS = 20
 #: A longer wait costs nothing when the expected outcome arrives, and allows for a busy machine.
 _QUIET_SECONDS_IF_EXPECTING = 45

@@ -1,7 +1,5 @@
 """Scripted CSI node plugins. A volume's ID is the name of its pod, whose record gets the calls."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

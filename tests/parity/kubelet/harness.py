@@ -1,7 +1,5 @@
 """Runs scenarios on a kubelet, in batches that each get their own namespaces and API server. Needs root."""
 
-from __future__ import annotations
-
 import json
 import math
 import pickle
@@ -13,7 +11,7 @@ from pathlib import Path
 from tests.parity.implementations import ROOT, Implementation, running_process
 from tests.parity.kubelet.scenarios import Scenario
 
-Outcomes = dict[str, dict[str, str]]
+type Outcomes = dict[str, dict[str, str]]
 #: More pods at once would overflow a kubelet's queue of events.
 _BATCH_SIZE = 100
 _PARALLEL_BATCHES = 4

@@ -1,7 +1,5 @@
 """Raw responses to an HTTP probe, after each of which the server closes the connection."""
 
-from __future__ import annotations
-
 OK = b"HTTP/1.1 200 OK\r\n"
 _BODY = b"Content-Length: 2\r\n\r\nok"
 _CHUNKED = b"Transfer-Encoding: chunked\r\n"

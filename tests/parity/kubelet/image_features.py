@@ -3,8 +3,6 @@
 Every registry but the usual one needs credentials, and accepts all but the password "wrong".
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sends a scenario's requests to the kubelet's API, and normalizes the responses."""
 
-from __future__ import annotations
-
 import httpx
 
 from tests.parity.api_server import ADMIN, Pki

@@ -4,8 +4,6 @@ This code runs as root in new mount, network and PID namespaces. Everything that
 tmpfs, and kernel settings and cgroups are read-only, so the host does not change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Normalizes what a kubelet did with a pod into flat keys and texts, without IDs, addresses and times."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Scenarios that each use one feature of the pod spec. They also compare what the runtime is asked to run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Scenarios for each kind of probe and hook, and for what their servers may reply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

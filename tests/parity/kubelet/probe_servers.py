@@ -1,7 +1,5 @@
 """The servers that receive all pods' probes and hooks. The last segment of a path is the pod's name."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -50,7 +48,7 @@ class ProbeServers:
             else:  # A TLS handshake or HTTP/2 arrives in one piece.
                 await reader.read(1 << 16)
                 writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass  # The kubelet has stopped the probe.
         finally:
             writer.close()

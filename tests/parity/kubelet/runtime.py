@@ -3,8 +3,6 @@
 Where CRI leaves a choice, it behaves like containerd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import inspect

@@ -1,7 +1,5 @@
 """Generates the kubelet's life cycle scenarios. Each scenario is one pod and what happens to it."""
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Our kubelet treats pods as upstream's does, whatever happens to the runtime or the kubelet. Needs root."""
 
-from __future__ import annotations
-
 import functools
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """One pod for each way in which a CSI volume is used, fails or grows, and those volumes' API objects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

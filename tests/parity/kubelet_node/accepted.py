@@ -1,7 +1,5 @@
 """The accepted differences that the scenarios show. accepted_differences.yaml gives the reasons."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import operator

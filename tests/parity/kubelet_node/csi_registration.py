@@ -1,7 +1,5 @@
 """How CSI drivers register and deregister, and the tokens and statistics that go with them."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

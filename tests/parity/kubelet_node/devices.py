@@ -1,7 +1,5 @@
 """Device plugins and Dynamic Resource Allocation."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from typing import Any

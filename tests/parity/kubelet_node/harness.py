@@ -3,8 +3,6 @@
 This module is also the program that runs in those namespaces. When it exits, the kernel kills the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle
@@ -21,8 +19,8 @@ from tests.parity.implementations import ROOT, Implementation, running_process
 from tests.parity.kubelet_node import machine
 from tests.parity.kubelet_node.session import Session
 
-Script = Callable[[Session], Awaitable[None]]
-Outcomes = dict[str, dict[str, Any]]
+type Script = Callable[[Session], Awaitable[None]]
+type Outcomes = dict[str, dict[str, Any]]
 #: The key under which a scenario's exception is recorded.
 FAILURE = "failure"
 _PARALLEL_SCENARIOS = 4

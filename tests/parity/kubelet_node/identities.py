@@ -1,7 +1,5 @@
 """The kubelet's serving certificate, and the ID ranges of pods with user namespaces."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -3,8 +3,6 @@
 Ordinary files are mounted over those of the kernel, in the private mount namespace. The host does not change.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

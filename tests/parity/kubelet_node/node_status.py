@@ -1,7 +1,5 @@
 """The Node object, its Lease and its CSINode."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import resources

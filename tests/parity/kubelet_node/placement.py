@@ -1,7 +1,5 @@
 """The CPU, Memory and Topology Managers, with seeded sequences of pods that come and go."""
 
-from __future__ import annotations
-
 import functools
 import random
 from typing import Any

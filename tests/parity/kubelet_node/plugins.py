@@ -1,7 +1,5 @@
 """A scripted device plugin and DRA driver, and a client of the PodResources API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from typing import Any

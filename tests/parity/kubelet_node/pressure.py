@@ -1,7 +1,5 @@
 """Node-pressure eviction, and eviction for local storage limits."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Adds statistics, cpusets and runtime features to the scripted CRI runtime."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Names the scenarios for the node side of the kubelet. Each is a script that gets a separate kubelet."""
 
-from __future__ import annotations
-
 from tests.parity.kubelet_node import (
     csi_registration,
     devices,

@@ -1,7 +1,5 @@
 """What a scenario works with: one kubelet, its API server and its runtime, and a way to record outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

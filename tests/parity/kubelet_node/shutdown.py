@@ -1,7 +1,5 @@
 """Graceful node shutdown, with a scripted logind on a private D-Bus."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The Summary API and the metrics about resource usage."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

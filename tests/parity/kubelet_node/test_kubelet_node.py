@@ -1,7 +1,5 @@
 """Our kubelet manages its node's resources, devices and volumes as upstream's does. Needs root."""
 
-from __future__ import annotations
-
 import functools
 import json
 from pathlib import Path

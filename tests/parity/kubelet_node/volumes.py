@@ -1,7 +1,5 @@
 """The files, owners and modes that containers find in volumes, and the reasons why a volume fails."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Built-in admission plugins, webhooks and policies. Each public function is a scenario."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """The specs that several scenarios need."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.parity.registry.session import Object

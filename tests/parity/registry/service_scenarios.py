@@ -1,7 +1,5 @@
 """Services whose type, families and ports change. Each public function is a scenario."""
 
-from __future__ import annotations
-
 from tests.parity.registry.session import Object, Session
 from tests.support.waiting import eventually
 

@@ -1,7 +1,5 @@
 """One scenario's namespace, its requests, and their normalized responses."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -11,7 +9,7 @@ import httpx
 
 from tests.support.waiting import eventually
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 _NAMESPACED_GROUPS = {
     "api/v1": "pods services secrets configmaps serviceaccounts limitranges persistentvolumeclaims bindings"
     " replicationcontrollers",

@@ -1,7 +1,5 @@
 """Updates, deletions and subresources. Each public function is a scenario."""
 
-from __future__ import annotations
-
 import base64
 
 from cryptography import x509

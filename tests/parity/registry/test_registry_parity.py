@@ -1,7 +1,5 @@
 """Both API servers admit, update and delete built-in objects in the same way."""
 
-from __future__ import annotations
-
 import inspect
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An admission webhook that takes its response from an annotation of the object."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each case is up to three steps. Its pods can use only its own nodes, and ``$S`` stands for its name.
 """
 
-from __future__ import annotations
-
 import json
 
 from tests.parity.scheduler.pods import HOSTNAME, REQUIRED

@@ -1,7 +1,5 @@
 """Runs either scheduler on our API server, and stands in for the kubelet and the PV controller."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Generates random pods. ``$S`` stands for the name of the sequence; see ``sequences.py``."""
 
-from __future__ import annotations
-
 from random import Random
 
 NODES = ("$S-a", "$S-b", "$S-c", "$S-d")

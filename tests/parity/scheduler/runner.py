@@ -7,8 +7,6 @@ brings its messages up to date.
 Between steps, a sequence keeps only one unschedulable pod, because two would race for what a step frees.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time
@@ -36,7 +34,7 @@ _SHARED_REASONS = re.compile(
 _NO_PREEMPTION = re.compile(r'(persistentvolume(claim)? "|pod has unbound|PVC \S+ was not).*?(?=\.)')
 
 #: For each sequence, the state of each of its pods and PVCs.
-States = dict[str, dict[str, str]]
+type States = dict[str, dict[str, str]]
 
 
 def _sequence_name(namespace: str) -> str:

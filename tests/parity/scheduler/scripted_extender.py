@@ -4,8 +4,6 @@ The annotations ``filter`` and ``prioritize`` hold the response's text. ``preemp
 victims are approved. A request without an annotation fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -7,16 +7,14 @@ All sequences of a batch take the same kind of step at the same time. Otherwise 
 make the scheduler retry another's pods, which would hide a missing trigger.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 
 from tests.parity.scheduler import pods
 from tests.parity.scheduler.pods import NAMESPACES, NODES, PVCS, RACK, ZONE
 
-Request = tuple[str, str, dict | None]
-Step = list[Request]
+type Request = tuple[str, str, dict | None]
+type Step = list[Request]
 DRIVER = "csi.example.com"
 STORAGE, DEVICES = "/apis/storage.k8s.io/v1", "/apis/resource.k8s.io/v1"
 _STANDARD_ZONE = "topology.kubernetes.io/zone"

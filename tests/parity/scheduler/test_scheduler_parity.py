@@ -1,7 +1,5 @@
 """Both schedulers bind, nominate, preempt and reject the same pods after the same steps."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Calico with VXLAN, from its own manifest."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kubeforge.config import addons as addon_settings

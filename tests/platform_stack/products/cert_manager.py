@@ -1,7 +1,5 @@
 """cert-manager issues certificates for Ingresses from a private CA, and the gateway serves them."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Cilium with VXLAN, from its own chart. This module has not run against a cluster yet."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kubeforge.config import network_plugins

@@ -1,7 +1,5 @@
 """Argo CD deploys an application from a Git repository on this computer."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

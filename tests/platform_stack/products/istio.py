@@ -1,7 +1,5 @@
 """Istio in ambient mode: mutual TLS between nodes, its policies, and the sidecar injection webhook."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Kyverno validates, mutates and generates objects, only in the namespaces that its policies select."""
 
-from __future__ import annotations
-
 import functools
 import json
 

@@ -3,8 +3,6 @@
 The inventory needs `monitoring: {enabled: true}` and a default StorageClass.
 """
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 from typing import Any

@@ -1,7 +1,5 @@
 """What users expect of any CNI plugin: pods reach each other across nodes, and NetworkPolicies apply."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 from collections.abc import Callable, Sequence
@@ -15,7 +13,7 @@ _SERVICE_NAME = f"web.{NAMESPACE}.svc.cluster.local"
 _DNS = "dns"
 _SECONDS = 180
 
-GatewayPolicy = Callable[[Sequence[Object]], Object]
+type GatewayPolicy = Callable[[Sequence[Object]], Object]
 """Takes the Nodes, and returns the policy that admits the gateway to the pods with the label app=web."""
 
 

@@ -1,7 +1,5 @@
 """CloudNativePG runs PostgreSQL on local volumes, fails over, and recovers from a VolumeSnapshot."""
 
-from __future__ import annotations
-
 import json
 import re
 

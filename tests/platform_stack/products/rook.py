@@ -4,8 +4,6 @@ The OSDs get loop devices as local PVs, so Rook does not search the machines for
 computer. The volume is mounted with FUSE, which needs no kernel module of Ceph.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the products' checks share: objects that pass restricted Pod Security, and waiting for operators."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Velero backs up a namespace and its PVC's files to MinIO on this computer, and restores them."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

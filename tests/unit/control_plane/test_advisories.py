@@ -1,7 +1,5 @@
 """Guards for upstream's security advisories, and the table in docs/advisories.md that names the tests."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import re

@@ -1,7 +1,5 @@
 """docs/limits.md lists the limits of the gateway, cluster DNS, NetworkPolicies and kube-proxy."""
 
-from __future__ import annotations
-
 import importlib
 import re
 from pathlib import Path

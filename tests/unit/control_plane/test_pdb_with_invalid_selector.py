@@ -3,8 +3,6 @@
 Old versions of Kubernetes stored invalid label values, so an adopted cluster can have such an object.
 """
 
-from __future__ import annotations
-
 from control_plane.api.resources import POD_DISRUPTION_BUDGETS, PODS
 from control_plane.controller_manager.policy.disruption import DisruptionController
 from control_plane.scheduler import pod_info, preemption

@@ -1,7 +1,5 @@
 """Routine failures leave no reference cycles. A large process never collects its oldest generation."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -4,8 +4,6 @@ A backtracking match holds the GIL, so not even a worker thread keeps it from st
 are collected from the source code, and a new one is checked without being listed here.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Writes inventories, and collects their errors."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 

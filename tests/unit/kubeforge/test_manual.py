@@ -1,7 +1,5 @@
 """The manual documents every setting, command and exit code, and has no broken links."""
 
-from __future__ import annotations
-
 import fnmatch
 import os
 import re

@@ -1,7 +1,5 @@
 """A cluster's cloud resources are not silently left behind when the API cannot list them."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Values from Ansible vaults are hidden in all output."""
 
-from __future__ import annotations
-
 import base64
 import difflib
 import io

@@ -1,7 +1,5 @@
 """Runs the datastore's program on a SQLite database."""
 
-from __future__ import annotations
-
 import getpass
 import sqlite3
 from contextlib import closing

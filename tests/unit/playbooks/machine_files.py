@@ -1,7 +1,5 @@
 """The reset playbook, and the files of a machine in a temporary directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

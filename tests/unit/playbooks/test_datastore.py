@@ -1,7 +1,5 @@
 """The embedded datastore is backed up live, and restored fully or not at all. etcd has e2e tests."""
 
-from __future__ import annotations
-
 import getpass
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How an etcd member finds its place after a recovery, an interruption or a new address."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

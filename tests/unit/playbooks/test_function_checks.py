@@ -1,7 +1,5 @@
 """Which checks of what users need apply, and what their results mean for rollouts and `status`."""
 
-from __future__ import annotations
-
 import typing
 from pathlib import Path
 

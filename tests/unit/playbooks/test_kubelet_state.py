@@ -1,7 +1,5 @@
 """Changes to the CPU and memory managers remove their state files, also when they are reverted."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

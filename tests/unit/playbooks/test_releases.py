@@ -1,7 +1,5 @@
 """What a machine keeps of the previous release, and how it is restored."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The programs' decisions, based on a machine's actual and desired state."""
 
-from __future__ import annotations
-
 import base64
 import getpass
 import grp

@@ -1,7 +1,5 @@
 """Programs reach a machine intact, and always respond with one line."""
 
-from __future__ import annotations
-
 import ast
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """One Python process per machine runs a playbook's tasks. Without it, they run the usual way."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

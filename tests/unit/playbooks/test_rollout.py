@@ -1,7 +1,5 @@
 """One machine's part of a rollout, with real files and a real validating program; systemd is simulated."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import getpass

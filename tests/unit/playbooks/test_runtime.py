@@ -1,7 +1,5 @@
 """The services' archives on a machine are extracted completely or not at all."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The health checks of rollouts and `status` give a slow machine more time."""
 
-from __future__ import annotations
-
 import http.server
 import threading
 import time

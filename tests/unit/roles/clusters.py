@@ -1,7 +1,5 @@
 """The clusters that the roles are rendered for. Each has as many settings as can be told apart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,6 +12,7 @@ from kubeforge.inventory import clouds, load, model
 from kubeforge.software.base_tree import locations
 from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
+from kubeforge.state.identity import Cluster as IdentityCluster
 from tests.convergence import examples, inventories, workload
 from tests.convergence.cloud import examples as cloud_examples
 
@@ -54,7 +53,7 @@ class Cluster:
     joins_etcd: bool = False
     passphrase: str = ""
     extra_variables: dict[str, Any] = field(default_factory=dict)
-    identity: identity.Cluster | None = None
+    identity: IdentityCluster | None = None
     migration: model.Migration | None = None
     prepare_state: Callable[[states.ClusterState], None] = lambda state: None
 

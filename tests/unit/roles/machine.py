@@ -1,7 +1,5 @@
 """What site.yml does on one machine, and the statements about it that the tables of expectations use."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -1,7 +1,5 @@
 """Takes an inventory through validation, the PKI stage and the generated variables to a machine's calls."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import os

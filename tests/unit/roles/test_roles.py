@@ -1,7 +1,5 @@
 """Every role follows the project's layout and documents its variables accurately."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

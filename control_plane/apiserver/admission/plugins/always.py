@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/{admit,deny}.
 """
 
-from __future__ import annotations
-
 from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 

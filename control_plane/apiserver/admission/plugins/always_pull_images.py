@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/alwayspullimages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api import errors

@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/certificates/{approval,signing,ctbattest,subjectrestriction}.
 """
 
-from __future__ import annotations
-
 from control_plane.api import certificate_names, errors
 from control_plane.api.meta import Object
 from control_plane.apiserver import request

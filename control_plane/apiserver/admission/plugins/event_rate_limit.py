@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/eventratelimit.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final

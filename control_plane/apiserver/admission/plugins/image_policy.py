@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/imagepolicy (admission.go, config.go, doc.go).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/limitranger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -18,7 +16,7 @@ from control_plane.apiserver.admission.quota import usage
 ANNOTATION = "kubernetes.io/limit-ranger"
 _PVCS = plugin.Target("", "persistentvolumeclaims")
 _RESIZE = plugin.Target("", "pods", "resize")
-Resources = Mapping[str, str]
+type Resources = Mapping[str, str]
 
 
 class LimitRanger(plugin.Plugin):

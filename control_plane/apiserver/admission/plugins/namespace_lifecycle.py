@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle,
 kubernetes/plugin/pkg/admission/namespace/{autoprovision,exists}.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 

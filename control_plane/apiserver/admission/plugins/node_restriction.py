@@ -4,8 +4,6 @@ Source: kubernetes/plugin/pkg/admission/noderestriction/admission.go,
 k8s.io/kubelet/pkg/apis/well_known_labels.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
 from control_plane.api import certificate_names, errors, meta, v1
@@ -54,7 +52,7 @@ _SOURCE_REFERENCES = {
 }
 _PERSISTENT_VOLUMES = ("", "persistentvolumes")
 
-Check = Callable[[str, AdmissionAttributes], Awaitable[None]]
+type Check = Callable[[str, AdmissionAttributes], Awaitable[None]]
 
 
 class NodeRestriction(plugin.Plugin):

@@ -5,8 +5,6 @@ volume of a PVC that the scheduler assigned to it. The ValidatingAdmissionPolicy
 checks everything that does not need the PVC.
 """
 
-from __future__ import annotations
-
 from control_plane.api import meta, node_storage, pvc_matching
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin

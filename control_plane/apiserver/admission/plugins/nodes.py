@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/{nodetaint,podtopologylabels}.
 """
 
-from __future__ import annotations
-
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 

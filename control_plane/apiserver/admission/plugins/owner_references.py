@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/gc/gc_admission.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from control_plane.api import meta, scheme, v1
@@ -15,7 +13,7 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes, Ope
 from control_plane.apiserver.authorization import interface
 
 #: The resources that serve a kind.
-FindKind = Callable[[str, str, str], scheme.Resource | None]
+type FindKind = Callable[[str, str, str], scheme.Resource | None]
 _POD_STATUS = plugin.Target("", "pods", "status")
 
 

@@ -5,8 +5,6 @@ A mismatch that a stale cache can explain is a 500 instead of a 403, so that the
 Source: kubernetes/plugin/pkg/admission/noderestriction/admission.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin

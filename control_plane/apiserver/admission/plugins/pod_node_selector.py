@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/podnodeselector/admission.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

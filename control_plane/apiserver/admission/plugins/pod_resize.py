@@ -4,8 +4,6 @@ Source: kubernetes/plugin/pkg/admission/{podresize,nodedeclaredfeatures},
 k8s.io/component-helpers/nodedeclaredfeatures/features/inplacepodresize.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import equal_quantities, errors, meta, quantity

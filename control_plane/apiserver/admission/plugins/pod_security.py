@@ -5,8 +5,6 @@ Workload objects only get warnings. Their pods are checked when they are created
 Source: k8s.io/pod-security-admission/admission/admission.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors, meta

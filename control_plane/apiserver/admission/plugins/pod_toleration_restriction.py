@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/podtolerationrestriction/admission.go, pkg/util/tolerations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/priority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api.meta import Object

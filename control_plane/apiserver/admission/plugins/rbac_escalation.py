@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/registry/rbac/*/policybased (escalation).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes

@@ -6,8 +6,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/resourcequota (controller.go),
 kubernetes/pkg/quota/v1/evaluator/core.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

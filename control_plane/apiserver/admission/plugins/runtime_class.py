@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/runtimeclass.
 """
 
-from __future__ import annotations
-
 from control_plane.api import quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin

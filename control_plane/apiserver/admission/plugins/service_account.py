@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/serviceaccount/admission.go.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Source: kubernetes/plugin/pkg/admission/storage/{storageclass/setdefault,storage
 persistentvolume/resize}.
 """
 
-from __future__ import annotations
-
 from control_plane.api import default_classes, meta, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin

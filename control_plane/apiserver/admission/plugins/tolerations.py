@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/admission/{defaulttolerationseconds,extendedresourcetoleration}.
 """
 
-from __future__ import annotations
-
 from control_plane.api import validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import plugin

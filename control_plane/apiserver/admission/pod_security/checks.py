@@ -5,8 +5,6 @@ Two tables define their order. A restricted check can replace a baseline check.
 Source: k8s.io/pod-security-admission/policy (check_*.go, registry.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
@@ -27,7 +25,7 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 #: Takes a pod or template and the minor version of the standards.
-Check = Callable[[Object, int], Violation | None]
+type Check = Callable[[Object, int], Violation | None]
 
 
 class Rule(msgspec.Struct, frozen=True):

@@ -3,8 +3,6 @@
 Source: k8s.io/pod-security-admission/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 from prometheus_client import Counter

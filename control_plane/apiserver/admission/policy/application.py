@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch/{json_patch,smd}.go.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from control_plane.api import errors, patch

@@ -1,7 +1,5 @@
 """Builds the admission policy plugins."""
 
-from __future__ import annotations
-
 from typing import cast
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/{generic,validating,mutating}/accessor.go.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -8,8 +8,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/validator.go, po
 pkg/admission/plugin/cel (condition.go, composition.go).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterable
@@ -30,7 +28,7 @@ from control_plane.lib.cel.environment import Budget, Program
 from control_plane.lib.cel.library import authz, jsonpatch
 
 _OUT_OF_BUDGET: Final = str(errors.BudgetExceeded())
-Compiled = Program | errors.CompileError
+type Compiled = Program | errors.CompileError
 
 
 class EvaluationFailed(Exception):

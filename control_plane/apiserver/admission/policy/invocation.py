@@ -3,10 +3,8 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (CreateAdmissionRequest).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import expressions, matching
@@ -21,7 +19,6 @@ if TYPE_CHECKING:
     from control_plane.apiserver.admission.policy import evaluation
     from control_plane.lib.cel.library import authz
 
-T = TypeVar("T")
 _OMITTED_REQUEST_FIELDS = ("uid", "object", "oldObject")
 
 
@@ -88,7 +85,7 @@ class Invocations:
             attributes=attributes,
         )
 
-    async def run(self, evaluate: Callable[[authz.CheckCache], T]) -> T:
+    async def run[T](self, evaluate: Callable[[authz.CheckCache], T]) -> T:
         """Runs an evaluation and resolves its authorization checks."""
         user = self._attributes.context.user.name
         return await expressions.evaluate(

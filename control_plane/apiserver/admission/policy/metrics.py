@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/{validating,mutating}/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ After a change, the other plugins run again, as do earlier policies with `reinvo
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/mutating (dispatcher.go, reinvocationcontext.go).
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 
@@ -24,7 +22,7 @@ from control_plane.apiserver.authorization.interface import Authorizer
 NAME = "MutatingAdmissionPolicy"
 POLICIES = "mutatingadmissionpolicies"
 BINDINGS = "mutatingadmissionpolicybindings"
-_Key = tuple[str, str, str, str]
+type _Key = tuple[str, str, str, str]
 
 
 class _ReinvocationState:

@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/registry/admissionregistration/{validating,mutating}admissionpolicy*/authz.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import plugin

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/generic/policy_dispatcher.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Protocol
 

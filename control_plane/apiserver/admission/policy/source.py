@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/generic/policy_source.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/dispatcher.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors

@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/quota/v1/evaluator/core/resource_claims.go.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final
@@ -14,7 +12,7 @@ from control_plane.api.meta import Object, annotations_of, controller_of, name_o
 from control_plane.apiserver.storage.interface import Entry, Store
 
 #: The names of claims by the UID of their controller.
-ClaimsByOwner = dict[str, list[str]]
+type ClaimsByOwner = dict[str, list[str]]
 SUFFIX: Final = ".deviceclass.resource.k8s.io/devices"
 #: The maximum number of devices in a claim, which is charged for allocation mode All.
 _MAX_DEVICES_PER_CLAIM: Final = 32

@@ -4,8 +4,6 @@ Source: kubernetes/pkg/quota/v1/evaluator/core, k8s.io/apiserver/pkg/quota/v1 (r
 generic/evaluator.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

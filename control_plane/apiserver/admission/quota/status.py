@@ -10,8 +10,6 @@ writes the quota's fence key. The request's write is guarded by that key, so it 
 Source: kubernetes/pkg/controller/resourcequota.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -6,8 +6,6 @@ Source: kubernetes/pkg/quota/v1/evaluator/core, k8s.io/apiserver/pkg/quota/v1 (r
 generic/evaluator.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Final
@@ -17,7 +15,7 @@ from control_plane.api.meta import Object, parse_time
 from control_plane.apiserver.admission.quota import device_claims
 from control_plane.apiserver.storage.interface import Store
 
-Usage = dict[str, str]
+type Usage = dict[str, str]
 _CLASS_ANNOTATION: Final = "volume.beta.kubernetes.io/storage-class"
 _CLASS_SUFFIX: Final = ".storageclass.storage.k8s.io/"
 #: Kinds that count under their plain name too.

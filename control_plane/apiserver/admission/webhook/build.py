@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/config (kubeconfig.go, apis).
 """
 
-from __future__ import annotations
-
 import os
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/{mutating,validating}/dispatcher.go.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Any

@@ -5,8 +5,6 @@ This module is imported when a webhook first needs it.
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/matchconditions/matcher.go, pkg/admission/plugin/cel.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Any
 

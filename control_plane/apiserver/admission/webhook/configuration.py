@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/configuration, pkg/admission/plugin/webhook/accessors.go.
 """
 
-from __future__ import annotations
-
 import base64
 import logging
 from collections.abc import Iterable
@@ -22,7 +20,7 @@ from control_plane.apiserver.webhook import client
 log = logging.getLogger(__name__)
 
 #: The metric labels of the two phases.
-Phase = Literal["admit", "validating"]
+type Phase = Literal["admit", "validating"]
 PREFIXES: dict[Phase, str] = {
     "admit": "mutatingwebhookconfigurations",
     "validating": "validatingwebhookconfigurations",

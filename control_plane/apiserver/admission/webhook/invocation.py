@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/generic/webhook.go (ShouldCallHook).
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from control_plane.api import errors

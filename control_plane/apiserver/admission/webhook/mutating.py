@@ -5,8 +5,6 @@ After a change, the other plugins run again, as do earlier webhooks with ``reinv
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/mutating (dispatcher.go, reinvocationcontext.go).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

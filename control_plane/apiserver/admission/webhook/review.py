@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/request/admissionreview.go, webhook/errors.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/validating/dispatcher.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any
@@ -22,7 +20,7 @@ log = logging.getLogger(__name__)
 FAILED_OPEN_PREFIX = "failed-open.validating.webhook.admission.k8s.io/"
 
 #: The object and the old object, encoded, in one version.
-VersionedObjects = dict[GroupVersionKind, tuple[Any, Any]]
+type VersionedObjects = dict[GroupVersionKind, tuple[Any, Any]]
 
 
 class ValidatingAdmissionWebhook(plugin.Plugin):

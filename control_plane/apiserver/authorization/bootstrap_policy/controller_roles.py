@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/auth/authorizer/rbac/bootstrappolicy/controller_policy.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Words of a rule are separated by blanks; the core group is written ``core``.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api.meta import Object

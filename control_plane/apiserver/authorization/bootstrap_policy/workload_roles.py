@@ -3,8 +3,6 @@
 Source: kubernetes/plugin/pkg/auth/authorizer/rbac/bootstrappolicy (policy.go, controller_policy.go).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.apiserver.authorization.bootstrap_policy.tables import (

@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers/rest.go (ConnectResource),
 pkg/registry/core/pod/rest/subresources.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import http

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/kubelet/client/kubelet_client.go.
 """
 
-from __future__ import annotations
-
 import ssl
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/util/proxy/transport.go.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterator

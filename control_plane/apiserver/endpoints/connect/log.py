@@ -4,8 +4,6 @@ Source: k8s.io/kubernetes/pkg/registry/core/pod/strategy.go (LogLocation), pkg/a
 (ValidatePodLogOptions).
 """
 
-from __future__ import annotations
-
 import base64
 from urllib.parse import quote, urlencode
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/registry/core/pod/strategy.go (LogLocation, streamLocation).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.meta import Object
 

@@ -7,8 +7,6 @@ Source: kubernetes/kubernetes pkg/kubelet portforward/websocket.go, k8s.io/apima
 pkg/util/httpstream/wsstream; k8s.io/client-go/tools/portforward.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ Source: k8s.io/apimachinery/pkg/util/proxy/upgradeaware.go, pkg/registry/core/{n
 (ResourceLocation).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import random

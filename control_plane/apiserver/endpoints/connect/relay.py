@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/proxy (streamtranslator.go), k8s.io/streaming/pkg/httpstream/wsstream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -6,8 +6,6 @@ purpose, as moby/spdystream (what container runtimes speak) neither sends nor ob
 Source: SPDY Protocol Draft 3.1, sections 2.2 to 2.6.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Mapping
@@ -104,7 +102,7 @@ class Closed(msgspec.Struct, frozen=True):
     status: int
 
 
-FrameEvent = Data | Reset | Reply | Opened | Pinged | Closed
+type FrameEvent = Data | Reset | Reply | Opened | Pinged | Closed
 
 
 class ProtocolError(Exception):

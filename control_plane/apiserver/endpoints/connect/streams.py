@@ -8,8 +8,6 @@ Source: KEP-4006; k8s.io/apimachinery/pkg/util/remotecommand, k8s.io/apiserver/p
 (streamtranslator.go, streamtunnel.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence

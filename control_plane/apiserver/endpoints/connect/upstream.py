@@ -3,8 +3,6 @@
 Source: RFC 9112; k8s.io/apimachinery/pkg/util/proxy (dial.go, upgradeaware.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterable, Sequence

@@ -5,8 +5,6 @@ The websockets library parses and serializes the frames. It is imported on first
 Source: RFC 6455.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -16,7 +16,7 @@ NONE: Final = "<none>"
 UNKNOWN: Final = "<unknown>"
 UNSET: Final = "<unset>"
 
-Cells = list[Any]
+type Cells = list[Any]
 
 
 class Column(msgspec.Struct, frozen=True):

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/endpoints/filters/audit.go, pkg/audit/request.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import logging
@@ -339,5 +337,5 @@ def _decode_body(data: bytes, media_type: str, version: str) -> Any:
         if nesting.get_limits() != nesting.UNLIMITED:
             nesting.check(data)
         return msgspec.json.decode(data)
-    except (msgspec.DecodeError, errors.StatusError, ValueError, RecursionError):
+    except msgspec.DecodeError, errors.StatusError, ValueError, RecursionError:
         return None

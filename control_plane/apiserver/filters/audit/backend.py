@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/audit/{types.go, metrics.go}, plugin/pkg/audit/truncate.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from typing import Protocol

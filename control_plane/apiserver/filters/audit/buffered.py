@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/plugin/pkg/audit/buffered/buffered.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

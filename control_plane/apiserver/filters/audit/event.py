@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/apis/audit/v1/types.go, pkg/audit/{request.go, format.go}.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from datetime import datetime

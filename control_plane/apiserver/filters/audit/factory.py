@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/server/options/audit.go.
 """
 
-from __future__ import annotations
-
 import logging
 
 from prometheus_client import REGISTRY

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/plugin/pkg/audit/log/backend.go, gopkg.in/natefinch/lumberjack.v2 (names of backups).
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import gzip

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/audit/policy/{checker.go, reader.go}, pkg/apis/audit/validation.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

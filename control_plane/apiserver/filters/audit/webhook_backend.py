@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/plugin/pkg/audit/webhook/webhook.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

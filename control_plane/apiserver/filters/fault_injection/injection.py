@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/server/filters, pkg/endpoints/handlers/responsewrit
 api/v3rpc/rpctypes/error.go for datastore errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

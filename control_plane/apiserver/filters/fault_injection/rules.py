@@ -4,8 +4,6 @@ Each rule has its own random generator, so the same seed and requests give the s
 rules.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import random
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ that is administrators, manage other sets below ``/debug/faults/``. The response
 server gives when it really has the problem.
 """
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

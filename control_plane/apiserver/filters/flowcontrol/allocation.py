@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/{apf_controller.go, conc_alloc.go}, KEP-1040 (dispatching).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ objects apply even if they are not stored.
 Source: k8s.io/apiserver/pkg/util/flowcontrol/apf_controller.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Hashable

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/apf_controller_debug.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 

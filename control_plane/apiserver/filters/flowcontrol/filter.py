@@ -5,8 +5,6 @@ Long-running requests are exempt, except that watches hold seats until they have
 Source: k8s.io/apiserver/pkg/server/filters/priority-and-fairness.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 

@@ -10,8 +10,6 @@ are kept in a heap and released on demand. A timer only runs while requests are 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/fairqueuing/queueset, KEP-1040.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/dropped_requests_tracker.go.
 """
 
-from __future__ import annotations
-
 MINIMUM, MAXIMUM = 1, 32
 
 

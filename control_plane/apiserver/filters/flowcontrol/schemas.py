@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/rule.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from control_plane.api.meta import Object

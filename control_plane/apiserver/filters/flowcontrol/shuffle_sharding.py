@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/shufflesharding/dealer.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 

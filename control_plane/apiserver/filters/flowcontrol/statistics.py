@@ -1,7 +1,5 @@
 """Flow control counters, kept as plain numbers that ``metrics`` renders on each scrape."""
 
-from __future__ import annotations
-
 from control_plane.lib.metrics.histogram import Histogram as Histogram
 
 WAIT_BUCKETS = (0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0)

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/util/flowcontrol/request (list_work_estimator.go, mutating_work_estimator.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable
@@ -26,7 +24,7 @@ MAX_LEVEL_FRACTION = 0.15
 
 _MUTATING = frozenset(("create", "update", "patch", "delete"))
 #: Returns the count or the total bytes of the objects of a group, version and resource, or None if unknown.
-ObjectCounter = Callable[[str, str, str], int | None]
+type ObjectCounter = Callable[[str, str, str], int | None]
 _MINIMUM_ESTIMATE = (MINIMUM_SEATS, 0, 0.0)
 
 

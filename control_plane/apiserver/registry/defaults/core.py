@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/v1/defaults.go.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from control_plane.api import pod_defaults as pods

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/<group>/v1/defaults.go, k8s.io/apiextensi
 k8s.io/kube-aggregator pkg/apis/*/v1/defaults.go.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from control_plane.api import meta

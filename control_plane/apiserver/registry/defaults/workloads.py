@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/{apps,batch}/v1/defaults.go, pkg/apis/autoscaling/{v1,v2}/defaults.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import conversion, meta
 from control_plane.api import pod_defaults as pods
 from control_plane.api.meta import Object

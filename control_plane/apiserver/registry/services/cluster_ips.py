@@ -6,8 +6,6 @@ one. Dynamic allocation prefers the upper band of a CIDR and leaves the lower ba
 Source: kubernetes/kubernetes pkg/registry/core/service/ipallocator, KEP-1880, KEP-3070.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import random
@@ -27,8 +25,8 @@ CONTROLLER = "ipallocator.k8s.io"
 #: Names a second Service in the parent's namespace that has the address, while one of the two moves.
 SHARED_WITH = "kubeforge.io/shared-with"
 
-Network = ipaddress.IPv4Network | ipaddress.IPv6Network
-Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+type Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _BAND_STEP, _BAND_MIN, _BAND_MAX = 16, 16, 256
 #: A range counts as full after this many attempts.

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/service/storage/alloc.go (initIPFamilyFields).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import errors, validation_names

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/registry/core/service/storage/{storage,alloc}.
 pkg/registry/core/service/strategy.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 

@@ -6,8 +6,6 @@ allocation prefers the upper band of the range and leaves the lower band for exp
 Source: kubernetes/kubernetes pkg/registry/core/service/portallocator, allocator (bitmap.go), KEP-3668.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Callable, Iterable

@@ -6,13 +6,11 @@ need a free one. With ``fills`` false, ports without a node port stay so.
 Source: kubernetes/kubernetes pkg/registry/core/service/storage/alloc.go (initNodePorts, updateNodePorts).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object
 
-Requests = tuple[list[tuple[int, str]], list[list[Object]]]
+type Requests = tuple[list[tuple[int, str]], list[list[Object]]]
 
 
 def for_create(ports: list[Object], fills: bool) -> Requests:

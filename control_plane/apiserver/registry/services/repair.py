@@ -7,8 +7,6 @@ Source: kubernetes/kubernetes pkg/registry/core/service/{ipallocator,portallocat
 pkg/controlplane/controller/defaultservicecidr.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import uuid

@@ -4,8 +4,6 @@ An Event's name follows from its object and message. A lasting problem therefore
 however many rounds and API servers find it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import socket

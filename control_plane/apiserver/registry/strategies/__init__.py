@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/*/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/certificates/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from control_plane.api import meta

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes
 pkg/registry/{networking,discovery,rbac,scheduling,coordination,node}/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import others as defaults
 from control_plane.apiserver.registry.strategy import ALL_METADATA, Strategy, validate_path_segment_name

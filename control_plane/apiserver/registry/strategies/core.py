@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/*/strategy.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 from datetime import UTC, datetime
 

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/registry/{admissionregistration,flowcontrol}/*
 k8s.io/apiextensions-apiserver, k8s.io/kube-aggregator pkg/registry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/pod/strategy.go, pkg/apis/core/helper/qos/qos.go.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Source: kubernetes/pkg/registry/scheduling/{podgroup,workload}/strategy.go, pkg/apis/scheduling/v1beta1.
 """
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.strategy import ALL_METADATA, Strategy
 from control_plane.apiserver.registry.validation import pod_groups

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/service/strategy.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import core as defaults

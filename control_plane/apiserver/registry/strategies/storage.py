@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/{storage,resource,storagemigration}/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from control_plane.api import meta, validation_names

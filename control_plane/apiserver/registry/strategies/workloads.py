@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/{apps,batch,autoscaling,policy}/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, go_numbers, meta, validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import workloads as defaults

@@ -1,7 +1,5 @@
 """A registry that refuses every verb: subresources and reviews override the few they have."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api import errors

@@ -1,7 +1,5 @@
 """Builds the registries for subresources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from control_plane.api import scheme

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/certificates/certificates.
 """
 
-from __future__ import annotations
-
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.generic import GenericRegistry

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/registry/core/pod/storage/eviction.go.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors, meta, selectors

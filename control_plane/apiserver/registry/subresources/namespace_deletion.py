@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/namespace/storage.
 """
 
-from __future__ import annotations
-
 from control_plane.api import meta
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/registry/core/pod/storage/storage.go, pkg/registry/core/pod/strategy.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, meta, qos, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/scheduling/priorityclass/storage.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/apps/*/storage/storage.go (ScaleREST).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, meta, selectors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry import scale_fields

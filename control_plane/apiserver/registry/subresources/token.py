@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/registry/core/serviceaccount/storage/token.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/admissionregistration/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

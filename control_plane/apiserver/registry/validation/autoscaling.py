@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/autoscaling/validation/validation.go,
 pkg/registry/autoscaling/horizontalpodautoscaler/strategy.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/certificates/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation, k8s.io/apimachinery/pkg/apis/meta/v1/validation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -22,7 +20,7 @@ WHOLE_OBJECT = "[]"
 _MAX_DRIVER_NAME_LENGTH = 63
 PROTOCOLS = ("SCTP", "TCP", "UDP")
 
-FieldErrors = list[FieldError]
+type FieldErrors = list[FieldError]
 
 
 def newly_introduced_errors(check: Callable[[Object], FieldErrors], new: Object, old: Object) -> FieldErrors:

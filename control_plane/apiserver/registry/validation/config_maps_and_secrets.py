@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, go_base64, jsontext, typecheck, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

@@ -6,8 +6,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateCo
 validateInitContainers, validateEphemeralContainers, validateContainerCommon).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from control_plane.lib import cron
 
 
@@ -26,6 +24,6 @@ def time_zone_error(zone: str) -> str:
 
     try:
         zoneinfo.ZoneInfo(zone)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         return f"unknown time zone {zone}"
     return ""

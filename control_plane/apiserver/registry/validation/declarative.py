@@ -7,8 +7,6 @@ Source: the markers ``+k8s:beta(...)=required|immutable|...`` in k8s.io/api/*/v1
 k8s.io/apiserver pkg/registry/rest/validate.go (ValidateDeclarativelyWithMigrationChecks).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, Literal
@@ -20,11 +18,11 @@ from control_plane.api.errors import FieldError
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import FieldErrors
 
-Key = tuple[str, str]
-Rule = Literal["required", "immutable", "fixed", "forbidden", "all"]
+type Key = tuple[str, str]
+type Rule = Literal["required", "immutable", "fixed", "forbidden", "all"]
 """A declarative rule. ``fixed`` marks a field whose immutability upstream checks in code."""
 #: Field paths without list indexes, in declaration order. A trailing `[]` refers to a list's items.
-Fields = Mapping[str, tuple[Rule, ...]]
+type Fields = Mapping[str, tuple[Rule, ...]]
 
 _INDEX = re.compile(r"\[[^][]*\](?=\.)")
 _LAST_INDEX = re.compile(r"\[[^][]*\]$")

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go (ValidateResourceClaimStatusUpdate).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Final

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
@@ -36,7 +34,7 @@ MAX_TAINTS: Final = 16
 
 EFFECTS: Final = ("NoExecute", "NoSchedule", "None")
 
-Check = Callable[[Any, str, FieldErrors], None]
+type Check = Callable[[Any, str, FieldErrors], None]
 
 
 def validate_list_items(

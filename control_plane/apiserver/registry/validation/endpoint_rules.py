@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateEndpoints, ValidateEndpointIP).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/discovery/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateEnv).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

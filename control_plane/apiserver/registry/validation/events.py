@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/events.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

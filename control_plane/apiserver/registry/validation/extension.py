@@ -3,8 +3,6 @@
 Source: k8s.io/apiextensions-apiserver, k8s.io/kube-aggregator pkg/apis/*/validation.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import GroupVersionKind, Object

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/flowcontrol/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import math
 
 from control_plane.api import errors, internal_types, validation_names

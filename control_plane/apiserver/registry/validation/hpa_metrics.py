@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/autoscaling/validation/validation.go (validateMetricSpec).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, quantity

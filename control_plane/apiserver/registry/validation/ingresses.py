@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/networking/validation/validation.go (Vali
 ValidateIngressClass).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, validation_names

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go (validateP
 validateSuccessPolicy, validateJobSpec).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, internal_types

@@ -5,8 +5,6 @@ Custom resources have their own metadata rules.
 Source: kubernetes/kubernetes pkg/apis/*/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec
@@ -30,7 +28,7 @@ from control_plane.apiserver.registry.validation import (
 )
 from control_plane.apiserver.registry.validation.common import FieldErrors
 
-Key = tuple[str, str]
+type Key = tuple[str, str]
 
 _NAME_VALIDATORS: Final[dict[Key, CheckName]] = {
     ("", "events"): lambda name, prefix: [],  # see `events`

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateVo
 ValidateVolumeDevices).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

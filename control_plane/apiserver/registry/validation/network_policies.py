@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/networking/validation/validation.go (ValidateNetworkPolicy).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Final
 
@@ -14,7 +12,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import FieldErrors
 
-Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+type Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 _PROTOCOLS: Final = ("TCP", "UDP", "SCTP")
 
 

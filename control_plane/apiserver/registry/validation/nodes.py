@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Source: k8s.io/apimachinery/pkg/api/validation/objectmeta.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

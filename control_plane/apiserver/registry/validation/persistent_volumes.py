@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePersistentVolume).
 """
 
-from __future__ import annotations
-
 import posixpath
 from typing import Final
 

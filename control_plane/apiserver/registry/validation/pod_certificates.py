@@ -5,8 +5,6 @@ An issued certificate must match the requested key and the lifetime that the sta
 Source: kubernetes/kubernetes pkg/apis/certificates/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Iterator
@@ -101,7 +99,7 @@ def _validate_stub_csr(encoded_csr: str) -> Iterator[FieldError]:
     try:
         csr = _parse_csr(encoded_csr)
         key = csr.public_key()
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         yield errors.field_invalid_hidden(_REQUEST_PATH, "must be a valid PKCS#10 CSR")
         return
     except UnsupportedAlgorithm:

@@ -4,8 +4,6 @@ Source: k8s.io/api/scheduling/v1beta1/types.go (the fields' declarative rules),
 kubernetes/pkg/apis/scheduling/validation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

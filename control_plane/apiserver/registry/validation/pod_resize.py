@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodResize).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validatePodResourceClaims).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, internal_types
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common

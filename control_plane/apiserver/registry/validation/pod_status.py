@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodStatusUpdate).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

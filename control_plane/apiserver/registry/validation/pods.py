@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePo
 ValidatePodTemplateSpec).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, toleration_annotations, validation_names

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/{policy,scheduling,coordination,node}/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, internal_types
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

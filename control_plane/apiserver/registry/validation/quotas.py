@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateResourceQuota).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, internal_types

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/rbac/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from control_plane.api import errors, internal_types
@@ -13,7 +11,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import FieldErrors
 
-Check = Callable[[Object], list[FieldError]]
+type Check = Callable[[Object], list[FieldError]]
 GROUP = "rbac.authorization.k8s.io"
 
 

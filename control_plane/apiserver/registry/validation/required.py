@@ -3,8 +3,6 @@
 Source: the OpenAPI definitions' ``required`` lists, which stand for upstream's "Required value" checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -13,7 +11,7 @@ from control_plane.api import errors, schema
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import GroupVersionKind, Object
 
-Check = Callable[[Any, str, list[FieldError]], None]
+type Check = Callable[[Any, str, list[FieldError]], None]
 #: Status is written by controllers and is not checked here; metadata has its own validation.
 _SKIPPED_FIELDS = frozenset(("status", "metadata"))
 

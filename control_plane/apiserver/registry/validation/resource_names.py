@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/helper/helpers.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import errors, memo, quantity, validation_names

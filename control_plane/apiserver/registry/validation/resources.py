@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateRe
 validateResourceClaimNames, validatePodResources).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -15,7 +13,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, resource_names
 from control_plane.apiserver.registry.validation.common import FieldErrors
 
-NameValidator = Callable[[str], tuple[str, ...]]
+type NameValidator = Callable[[str], tuple[str, ...]]
 
 
 _CPU_AND_MEMORY: Final = frozenset(("cpu", "memory"))

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateAf
 validateTopologySpreadConstraints).
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, go_numbers, internal_types, validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common

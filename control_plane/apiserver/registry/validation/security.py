@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validatePo
 ValidateSecurityContext, validateWindows, validateLinux and the seccomp and AppArmor checks).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

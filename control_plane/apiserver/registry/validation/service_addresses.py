@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateSe
 validateUpgradeDowngradeClusterIPs, validateUpgradeDowngradeIPFamilies).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.api import errors, validation_names

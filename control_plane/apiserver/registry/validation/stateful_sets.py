@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/apps/validation/validation.go (ValidateStatefulSetSpec).
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from control_plane.api import errors, internal_types, selectors

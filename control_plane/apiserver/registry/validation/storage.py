@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/storage/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
@@ -25,7 +23,7 @@ validate_attachment_create = volume_attachments.validate_volume_attachment
 validate_attachment_update = volume_attachments.validate_volume_attachment_update
 
 #: Keys of labels with their values.
-Terms = frozenset[tuple[str, frozenset[str]]]
+type Terms = frozenset[tuple[str, frozenset[str]]]
 
 
 def _validate_parameters(

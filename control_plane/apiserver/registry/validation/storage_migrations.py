@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/storagemigration/validation/validation.go.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -6,8 +6,6 @@ same holds for a malformed tolerations annotation, which has no effect.
 Source: kubernetes/pkg/api/pod/util.go (TaintTolerationComparisonOperators).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import errors, meta, toleration_annotations

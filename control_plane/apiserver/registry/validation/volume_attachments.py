@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/storage/validation/validation.go (ValidateVolumeAttachment).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateNF
 siblings).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -36,9 +34,9 @@ _REQUIRED_FIELDS: Final = {
     "portworxVolume": ("volumeID",),
     "scaleIO": ("gateway", "system", "volumeName"),
 }
-Check = Callable[[Object, str, FieldErrors], None]
+type Check = Callable[[Object, str, FieldErrors], None]
 #: Maps each volume type to its position in upstream's order.
-Order = Mapping[str, int]
+type Order = Mapping[str, int]
 
 
 def validate_required_fields(

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/admissionregistration/validation, k8s.io/apiserver/pkg/util/webhook.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Iterable, Sequence
@@ -241,7 +239,7 @@ def validate_client_config(config: Object, path: str, field_errors: FieldErrors)
     if bundle:
         try:
             base64.b64decode(bundle, validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             field_errors.append(errors.field_invalid(f"{path}.caBundle", bundle, "must be base64"))
 
 

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateWindowsSecurityContextOptions).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

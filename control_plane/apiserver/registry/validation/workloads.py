@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/apis/apps/validation/validation.go.
 """
 
-from __future__ import annotations
-
 from control_plane.api import errors, internal_types, selectors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/api/node/util.go, k8s.io/apimachinery/pkg/util/validation/ip.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping
 

@@ -3,8 +3,6 @@
 Source: crypto/tls X509KeyPair, as called by kubernetes/pkg/registry/core/secret/strategy.go.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re
@@ -25,7 +23,7 @@ def key_pair_error(certificate: str, key: str) -> str:
     """Returns the error in a base64-encoded certificate and key, or an empty string."""
     try:
         certificates, keys = (_PEM_BLOCK.findall(base64.b64decode(text)) for text in (certificate, key))
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return ""
     block_types, key_kinds = (
         [name.decode(errors="replace") for name, _ in blocks] for blocks in (certificates, keys)
@@ -72,7 +70,7 @@ def _key_mismatch_error(certificate: bytes, key: tuple[bytes, bytes]) -> str:
     """Compares a certificate's PEM body with a key, given as its PEM type and body."""
     try:
         public_key = x509.load_der_x509_certificate(base64.b64decode(certificate)).public_key()
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return "x509: malformed certificate"
     except UnsupportedAlgorithm:
         return "tls: unknown public key algorithm"
@@ -81,7 +79,7 @@ def _key_mismatch_error(certificate: bytes, key: tuple[bytes, bytes]) -> str:
         pem = b"-----BEGIN %b-----\n%b-----END %b-----\n" % (kind_of_key, key_body, kind_of_key)
         # Go reads the key without proving that its numbers are primes.
         derived_public_key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True).public_key()
-    except (ValueError, TypeError, binascii.Error, UnsupportedAlgorithm):
+    except ValueError, TypeError, binascii.Error, UnsupportedAlgorithm:
         return "tls: failed to parse private key"
     key_type = next((key_type for key_type in _KEY_TYPES if isinstance(public_key, key_type)), None)
     if key_type is None:

@@ -4,15 +4,13 @@ Source: kubernetes/kubernetes pkg/api/{service,job,persistentvolume,persistentvo
 WarningsOnCreate and WarningsOnUpdate of pkg/registry/*/*/strategy.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from control_plane.api import meta, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.warnings import common, key_pairs, pods
 
-Warnings = Callable[[Object, Object | None], list[str]]
+type Warnings = Callable[[Object, Object | None], list[str]]
 #: Responses have room for 4096 characters of warnings.
 _MAX_WARNINGS = 256
 _SLICE_CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")

@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/api/pod/warnings.go, pkg/registry/core/pod/strategy.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api.meta import Object

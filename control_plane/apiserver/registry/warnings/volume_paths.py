@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes pkg/api/pod/warnings.go (warningsForOverlappingVirtualPaths).
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/apis/apiserver/{v1/types_encryption.go,validation/validation_encryption.go}.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
@@ -41,7 +39,7 @@ _NO_PROVIDER_MESSAGE = (
     "provider does not contain any of the expected providers: KMS, AESGCM, AESCBC, Secretbox, Identity"
 )
 
-GroupResource = tuple[str, str]
+type GroupResource = tuple[str, str]
 
 
 class Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2/envelope.go.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import DecodeError
 
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb

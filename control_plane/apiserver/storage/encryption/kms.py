@@ -10,8 +10,6 @@ Source: k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2, pkg/server/op
 KEP-3299.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/storage/value/metrics.go, .../value/encrypt/envelope/metrics/metrics.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from prometheus_client import Counter, Gauge, Histogram

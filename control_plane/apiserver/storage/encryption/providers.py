@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/storage/value/transformer.go (prefixTransformers),
 pkg/server/options/encryptionconfig/config.go.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 

@@ -4,8 +4,6 @@ Source: k8s.io/apiserver/pkg/server/options/encryptionconfig/{config.go,controll
 pkg/server/options/etcd.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """Runs boto3 calls in threads and converts their errors to CloudError."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Assembles the AWS cloud provider."""
 
-from __future__ import annotations
-
 from control_plane.cloud_controller_manager.interface import CloudError, Instances, LoadBalancers, Routes
 from control_plane.cloud_controller_manager.providers.aws import config
 from control_plane.cloud_controller_manager.providers.aws.api import Api

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1/config.
 """
 
-from __future__ import annotations
-
 import configparser
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1 (instances.go, instances_v2.go).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api import meta

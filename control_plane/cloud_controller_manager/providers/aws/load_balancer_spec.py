@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-aws docs/service_controller.md, pkg/providers/v1/aws.go.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from typing import Literal
@@ -39,7 +37,7 @@ _IMPLIED_ANNOTATIONS = {
 }
 _SCHEMES = {"internal": "true", "internet-facing": "false"}
 
-Protocol = Literal["TCP", "UDP", "TCP_UDP"]
+type Protocol = Literal["TCP", "UDP", "TCP_UDP"]
 _PROTOCOLS: dict[str, Protocol] = {"TCP": "TCP", "UDP": "UDP"}
 
 

@@ -5,8 +5,6 @@ Upstream creates a Classic Load Balancer by default. AWS advises against those, 
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1 (aws_loadbalancer.go, aws.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 

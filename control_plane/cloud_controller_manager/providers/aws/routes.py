@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1/aws_routes.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1/aws_loadbalanc
 (updateInstanceSecurityGroupsForNLB).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

@@ -5,8 +5,6 @@ by the beginning of their names. So those of the region are listed once, for wha
 and the ones that this process creates are remembered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Iterable

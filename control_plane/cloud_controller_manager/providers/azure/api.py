@@ -4,8 +4,6 @@ It uses Microsoft's core client library with plain JSON. azure-mgmt-compute and 
 250 MiB of memory on every control-plane machine, so only the tests use their models to check requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider/config, docs "Cluster config".
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider (azure_stan
 azure_instances_v2.go).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -6,8 +6,6 @@ The security rules therefore match those.
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/consts, pkg/provider (azure_loadbalancer.go).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from typing import Any

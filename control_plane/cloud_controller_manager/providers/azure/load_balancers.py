@@ -8,8 +8,6 @@ Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider (azure_load
 azure_loadbalancer_backendpool.go, azure_loadbalancer_accesscontrol.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -7,8 +7,6 @@ Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider/azure_loadb
 pkg/consts/consts.go, helpers.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

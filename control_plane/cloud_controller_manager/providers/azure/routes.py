@@ -3,8 +3,6 @@
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider/azure_routes.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import meta, node_addresses

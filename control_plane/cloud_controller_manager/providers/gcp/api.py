@@ -4,8 +4,6 @@ The discovery document is bundled with Google's library, so it is not fetched. T
 thread-safe, so each thread has its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

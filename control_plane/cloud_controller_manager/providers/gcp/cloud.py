@@ -1,7 +1,5 @@
 """Assembles the Google Cloud provider."""
 
-from __future__ import annotations
-
 from control_plane.cloud_controller_manager.interface import (
     CloudError,
     Forbidden,

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce.go (ConfigGlobal).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_instances.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_annotations.g
 github.com/kubernetes/ingress-gce pkg/l4/resources (backend services instead of target pools).
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping
@@ -44,7 +42,7 @@ HEALTH_CHECK_SOURCE_RANGES = {
     "EXTERNAL": ("209.85.152.0/22", "209.85.204.0/22", "35.191.0.0/16"),
 }
 
-Scheme = Literal["EXTERNAL", "INTERNAL"]
+type Scheme = Literal["EXTERNAL", "INTERNAL"]
 
 
 class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,8 +14,6 @@ Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_loadbalancer*
 github.com/kubernetes/ingress-gce pkg/l4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_routes.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from control_plane.api import meta

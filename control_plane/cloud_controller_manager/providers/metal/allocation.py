@@ -6,8 +6,6 @@ Earlier releases ignored the annotations of other load balancers. An upgrade mus
 clients use, so those that a restored address contradicts are postponed until they change.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Sequence
 

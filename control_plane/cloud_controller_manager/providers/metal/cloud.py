@@ -4,8 +4,6 @@ Its addresses have ipMode VIP. kube-network announces them, and kube-proxy appli
 affinity and the external traffic policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from control_plane.api import load_balancer_annotations, meta

@@ -14,8 +14,6 @@
 Source: MetalLB's IPAddressPool for the words (autoAssign, avoidBuggyIPs).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Literal
 

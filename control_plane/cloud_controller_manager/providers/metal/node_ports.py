@@ -3,8 +3,6 @@
 A Service keeps the ports in its status. Free ports go to the oldest Service that can have all it asks for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 
 import msgspec

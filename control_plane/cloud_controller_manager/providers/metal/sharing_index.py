@@ -1,7 +1,5 @@
 """Finds the addresses that a Service could share, without comparing it with every other Service."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 

@@ -7,10 +7,8 @@ per-call limit.
 Source: k8s.io/apiserver/pkg/cel/library/authz.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,7 +17,6 @@ from control_plane.lib.cel import functions, values
 from control_plane.lib.cel.errors import EvaluationError
 from control_plane.lib.cel.types import BOOL, STRING, Type
 
-T = TypeVar("T")
 _PREFIX: Final = "kubernetes.authorization."
 AUTHORIZER: Final = Type("struct", _PREFIX + "Authorizer")
 PATH_CHECK: Final = Type("struct", _PREFIX + "PathCheck")
@@ -72,7 +69,7 @@ class CheckCache:
         return result
 
 
-async def run_with_authz_checks(
+async def run_with_authz_checks[T](
     run: Callable[[], T], cache: CheckCache, authorize: Callable[[Check], Awaitable[CheckResult]]
 ) -> T:
     """Repeats `run`, authorizing each pending check, until it completes."""

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/format.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final
@@ -17,7 +15,7 @@ from control_plane.lib.cel.values import NONE, Optional
 
 _FORMAT: Final = types.Type("struct", "kubernetes.NamedFormat")
 _UUID: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}", re.IGNORECASE)
-_Validate = Callable[[str], list[str]]
+type _Validate = Callable[[str], list[str]]
 
 
 class Format(values.Opaque):

@@ -3,8 +3,6 @@
 Source: cel-go ext/formatting.go.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, Final
@@ -49,7 +47,7 @@ def format_text(template: str, args: list[Any]) -> str:
         arg_index += 1
 
 
-_Verb = Callable[[Any, int | None], str]
+type _Verb = Callable[[Any, int | None], str]
 
 
 def _parse_clause(template: str, position: int) -> tuple[_Verb, int | None, int]:

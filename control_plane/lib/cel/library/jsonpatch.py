@@ -6,8 +6,6 @@ Types such as `Object.spec.containers` are named after their field path and have
 Source: k8s.io/apiserver/pkg/cel/library/jsonpatch.go, pkg/cel/mutation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ range.
 Source: k8s.io/apiserver/pkg/cel/library/lists.go, cel-go ext/lists.go (version 3).
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any, Final
 

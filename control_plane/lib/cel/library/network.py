@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/{ip,cidr}.go, Go's net/netip.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Final
 
@@ -15,7 +13,7 @@ from control_plane.lib.cel.types import BOOL, INT, STRING
 
 _IP: Final = types.opaque_type("net.IP")
 _CIDR: Final = types.opaque_type("net.CIDR")
-_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+type _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class IP(values.Opaque):

@@ -3,8 +3,6 @@
 Source: cel-go cel/library.go.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from control_plane.lib.cel import functions

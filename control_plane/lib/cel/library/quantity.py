@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/quantity.go.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/regex.go.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.lib.cel import functions, regex

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/semverlib.go, github.com/blang/semver/v4, semver.org 2.0.0.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: cel-go common/stdlib/standard.go, cel/library.go (time zones), common/types.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 import zoneinfo
@@ -336,11 +334,11 @@ def _to_time_zone(timestamp: Timestamp, zone: str) -> datetime.datetime:
         sign = -1 if match[1] == "-" else 1
         try:
             return utc.astimezone(datetime.timezone(sign * datetime.timedelta(minutes=minutes)))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise EvaluationError(f"invalid timezone: {zone}") from None
     try:
         return utc.astimezone(zoneinfo.ZoneInfo(zone))
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         raise EvaluationError(f"unknown time zone {zone}") from None
     except OverflowError:
         return utc

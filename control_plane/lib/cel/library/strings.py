@@ -3,8 +3,6 @@
 Source: cel-go ext/strings.go (version 2).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.lib.cel import functions, limits

@@ -3,8 +3,6 @@
 Source: k8s.io/apiserver/pkg/cel/library/urls.go, Go's net/url.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import urllib.parse

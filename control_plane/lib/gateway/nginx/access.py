@@ -3,8 +3,6 @@
 A request passes only if a check reports success, so an error in a subrequest denies it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

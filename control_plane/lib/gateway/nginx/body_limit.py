@@ -1,7 +1,5 @@
 """Enforces ``proxy-body-size``; pure. A Lua filter counts the bodies that have no ``Content-Length``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ passes only if its host is that name, and a port with such a host resumes no TLS
 otherwise bring a session from a host whose CA it controls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway.nginx import rewrites, variables

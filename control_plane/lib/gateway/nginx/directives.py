@@ -1,7 +1,5 @@
 """Turns options into the rules of a backend, in the order of NGINX's phases; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

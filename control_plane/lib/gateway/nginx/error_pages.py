@@ -1,7 +1,5 @@
 """The rules for ``custom-http-errors`` and ``default-backend``; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import msgspec

@@ -6,8 +6,6 @@ what source ranges see, and ``proxy_ssl_verify on``.
 Source: the directive references of NGINX's HTTP modules, and ingress-nginx's nginx.tmpl.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ HAProxy cannot do this itself: it lacks apr1, the default of ``htpasswd``, and a
 Source: NGINX's ngx_http_auth_basic_module, Apache's "Password Formats", crypt(5).
 """
 
-from __future__ import annotations
-
 import base64
 import ctypes
 import ctypes.util

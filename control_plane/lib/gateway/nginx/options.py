@@ -4,11 +4,8 @@ An annotation that is unknown, invalid or without effect is returned as unread, 
 decides whether the Ingress then fails closed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -20,8 +17,6 @@ from control_plane.lib.gateway.nginx import paths, snippets, values, variables
 from control_plane.lib.gateway.nginx.values import choice_parser, number_parser, parse_boolean
 
 PREFIX = "nginx.ingress.kubernetes.io/"
-T = TypeVar("T")
-D = TypeVar("D")
 
 _PROTOCOLS: dict[str, Protocol] = {"HTTP": "http", "HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
 _CORS_METHODS = "GET, PUT, POST, DELETE, PATCH, OPTIONS"
@@ -225,7 +220,7 @@ class _AnnotationReader:
         self._annotations = annotations
         self.unread_annotations = dict.fromkeys(annotations, "")
 
-    def __call__(self, name: str, parse: Callable[[str], T], default: D) -> T | D:
+    def __call__[T, D](self, name: str, parse: Callable[[str], T], default: D) -> T | D:
         value = self._annotations.get(PREFIX + name, "").strip()
         try:
             parsed_value = parse(value) if value else default

@@ -1,7 +1,5 @@
 """The rules that connect to a host name that a tenant has chosen; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway.nginx import subrequests

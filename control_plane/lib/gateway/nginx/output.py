@@ -1,7 +1,5 @@
 """Collects what the rules of backends refer to: data files, other backends and passwords."""
 
-from __future__ import annotations
-
 from control_plane.lib.gateway.model import Backend, content_hash
 from control_plane.lib.gateway.nginx.options import BasicAuth
 

@@ -4,8 +4,6 @@ As in ingress-nginx, all paths of such a host are tried in order against the dec
 spread over several maps, because HAProxy searches a map of regular expressions from the top.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Container, Iterable, Iterator

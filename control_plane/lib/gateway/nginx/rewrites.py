@@ -1,7 +1,5 @@
 """The rules that capture parts of a path, rewrite it and redirect; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.lib.gateway import match_cost

@@ -1,7 +1,5 @@
 """Reads the conditions of a snippet's ``if`` and ``location`` blocks; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

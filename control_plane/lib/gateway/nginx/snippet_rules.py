@@ -1,7 +1,5 @@
 """Turns snippets into the rules of a backend; pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Parses NGINX's configuration syntax into a tree of directives; pure."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

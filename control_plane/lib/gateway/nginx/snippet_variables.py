@@ -4,8 +4,6 @@ Each ``if`` that assigns one splits the requests into cases, in each of which al
 directive that depends on a variable is repeated for each case, under that case's conditions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

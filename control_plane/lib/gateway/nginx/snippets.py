@@ -4,8 +4,6 @@ The result holds only checked values, and no text of a snippet reaches HAProxy's
 directive outside the subset makes the whole snippet invalid, because it may be an access restriction.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Literal
@@ -23,7 +21,7 @@ from control_plane.lib.gateway.nginx import (
 from control_plane.lib.gateway.nginx.snippet_conditions import Condition as Condition
 from control_plane.lib.gateway.nginx.snippet_syntax import Directive
 
-Context = Literal["location", "server", "auth"]
+type Context = Literal["location", "server", "auth"]
 
 
 class Header(msgspec.Struct, frozen=True):

@@ -1,7 +1,5 @@
 """The script and the internal frontend with which HAProxy sends subrequests; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 

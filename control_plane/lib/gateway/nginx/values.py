@@ -1,7 +1,5 @@
 """Parsers for annotation values; pure. Each raises ValueError with what it expected."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Translates NGINX's variables into HAProxy's samples; pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable, Iterator, Mapping
 from urllib.parse import quote

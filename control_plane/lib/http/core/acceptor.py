@@ -6,8 +6,6 @@ handshake.
 Source: net/http server.go (the answer to plain HTTP on a TLS port).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -101,7 +99,7 @@ class Acceptor:
         for _ in range(_ACCEPT_BATCH_SIZE):
             try:
                 connection, _ = self._listen_socket.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # Out of descriptors: stop listening for a moment, or this would spin.
@@ -169,7 +167,7 @@ class Acceptor:
         while True:
             try:
                 return connection.recv(_HELLO_SIZE, socket.MSG_PEEK)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 await self._wait_readable(connection)
             except ConnectionResetError:  # A load balancer's TCP health check.
                 return b""

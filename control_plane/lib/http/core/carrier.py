@@ -1,7 +1,5 @@
 """Runs a request on its carrier, which is an HTTP/1.1 connection or an HTTP/2 stream."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.lib.http.core.messages import Disconnected

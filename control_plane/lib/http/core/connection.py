@@ -1,7 +1,5 @@
 """The server side of an HTTP/1.1 connection, which handles one request at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

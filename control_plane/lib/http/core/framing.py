@@ -3,8 +3,6 @@
 Source: RFC 9112 (sections 3.2, 6.1, 6.3), net/http (readRequest, readTransfer).
 """
 
-from __future__ import annotations
-
 import functools
 
 from control_plane.lib.http.core.messages import REASONS, Pairs, http_date

@@ -4,8 +4,6 @@ A handshake costs as much as a dozen requests, so only a few start in each loop 
 first, because clients that have waited long are about to time out.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 _BATCH_SIZE = 8

@@ -3,8 +3,6 @@
 This applies when one read holds exactly one request. Everything else goes to the parser.
 """
 
-from __future__ import annotations
-
 import re
 
 from control_plane.lib.http.core.request import Request

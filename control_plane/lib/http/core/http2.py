@@ -6,8 +6,6 @@ because each TLS write is expensive.
 Source: RFC 9113; limits as k8s.io/apiserver/pkg/server/secure_serving.go and net/http's HTTP/2 server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

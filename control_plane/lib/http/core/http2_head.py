@@ -1,7 +1,5 @@
 """Parses and validates HTTP/2 request headers."""
 
-from __future__ import annotations
-
 import re
 
 from control_plane.lib.grpc import hpack

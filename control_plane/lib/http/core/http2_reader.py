@@ -6,8 +6,6 @@ the event loop serve other connections, and it rejects floods of frames that car
 Source: RFC 9113, sections 3.4, 4 and 6.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import struct
@@ -74,7 +72,7 @@ class _Block:
         self.data = bytearray()
         self.frame_count = 0
         self.is_large = False
-        self.decode_steps: Generator[None, None, None] | None = None
+        self.decode_steps: Generator[None] | None = None
         self.fields: list[tuple[str, str]] = []
 
 
@@ -283,7 +281,7 @@ def strip_padding(flags: int, payload: bytes) -> bytes:
     """
     try:
         return frames.strip_padding(flags, payload)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a frame has more padding than payload") from None
 
 

@@ -1,7 +1,5 @@
 """The response type and the size limits of the HTTP server."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -14,7 +12,7 @@ READ_AHEAD = 1 << 18
 WRITE_HIGH_WATER = 1 << 20
 PIPELINE_LIMIT = 16
 
-Pairs = Iterable[tuple[str, str]]
+type Pairs = Iterable[tuple[str, str]]
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 

@@ -1,7 +1,5 @@
 """An incoming request, and the interfaces of the connection and server that it belongs to."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

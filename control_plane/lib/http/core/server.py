@@ -3,8 +3,6 @@
 One sweep a second looks at every connection, which is cheaper than a timer for each request.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time
@@ -21,7 +19,7 @@ SWEEP_INTERVAL = 1.0
 #: Requests that an HTTP/2 connection may have at once.
 STREAM_LIMIT = 100
 
-Handler = Callable[[Request], Awaitable[Response | None]]
+type Handler = Callable[[Request], Awaitable[Response | None]]
 
 
 class ServerCore:

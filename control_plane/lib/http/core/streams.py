@@ -1,7 +1,5 @@
 """Streamed response bodies and hijacked connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ own backlog, so it delays nobody else. Unnamed clients share one account. They n
 checks are among them: their connections that have not read for the longest time are closed instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,8 +5,6 @@ otherwise hold memory for its initial list. Small pieces cost more CPU, so they 
 increase.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ Other tools rely on the names, hashes and comments, so they match upstream's exa
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds kube-proxy's chains and jumps in ``iptables-save`` output."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go (NewProxier), util/nodeport_addresses.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from pathlib import Path

@@ -6,8 +6,6 @@ endpoint chain, which applies DNAT. The filter table rejects traffic to Services
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -20,7 +18,7 @@ from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
 from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort
 
 #: Rules by table and chain. None marks an existing chain with unknown rules.
-Tables = Mapping[str, Mapping[str, tuple[str, ...] | None]]
+type Tables = Mapping[str, Mapping[str, tuple[str, ...] | None]]
 
 
 class ServiceRules(msgspec.Struct, frozen=True):

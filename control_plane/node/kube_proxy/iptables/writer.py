@@ -5,8 +5,6 @@ After a failure or an external flush, all chains are rewritten, and ``iptables-s
 Source: k8s.io/kubernetes/pkg/proxy/iptables (proxier.go, cleanup.go), pkg/util/iptables (Monitor).
 """
 
-from __future__ import annotations
-
 import logging
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (supported.go; proxier.go, NewProxier).
 """
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ There is one virtual server per Service address and port, and one per node addre
 Source: k8s.io/kubernetes/pkg/proxy/ipvs/proxier.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping
 
@@ -14,6 +12,7 @@ import msgspec
 
 from control_plane.component_base import nftables
 from control_plane.node.kube_proxy.ipvs import servers
+from control_plane.node.kube_proxy.ipvs.servers import DesiredServer, Frontend
 from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
 from control_plane.node.kube_proxy.nftables.ruleset import chain_name
 from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort
@@ -22,7 +21,7 @@ from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePo
 class ServiceRules(msgspec.Struct, frozen=True):
     """One Service's virtual servers and rules. ``addresses`` must be local to the node."""
 
-    servers: Mapping[servers.Frontend, servers.DesiredServer]
+    servers: Mapping[Frontend, DesiredServer]
     addresses: frozenset[str]
     rules: nftables.Ruleset
 

@@ -6,8 +6,6 @@ UDP and SCTP are not drained, so the next packet goes to another real server.
 Source: ipvsadm(8), k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, graceful_termination.go).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -15,7 +13,7 @@ from typing import Final
 import msgspec
 
 #: Protocol, address and port.
-Frontend = tuple[str, str, int]
+type Frontend = tuple[str, str, int]
 
 _PROTOCOLS: Final = {"tcp": "-t", "udp": "-u", "sctp": "--sctp-service"}
 _VIRTUAL: Final = re.compile(r"(TCP|UDP|SCTP) +\[?([^] ]+?)]?:(\d+) (\w+)(?:.* persistent (\d+))?")

@@ -9,8 +9,6 @@ DNAT rule that changes nothing prevents that, because the kernel applies only th
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, ipset.go); net/netfilter/ipvs/ip_vs_core.c (the hooks).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.node.kube_proxy.mode import Node

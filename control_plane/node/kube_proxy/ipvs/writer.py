@@ -6,8 +6,6 @@ servers of the IP family outside excludeCIDRs.
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, cleanup.go).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import shutil

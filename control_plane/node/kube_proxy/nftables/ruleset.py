@@ -7,8 +7,6 @@ atomic ``nft -f`` script, so the cost is proportional to the change.
 Source: k8s.io/kubernetes/pkg/proxy/nftables (proxier.go, README.md).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -6,8 +6,6 @@ everything else and rewritten in one transaction, instead of being deleted.
 Source: k8s.io/kubernetes/pkg/proxy/nftables (proxier.go, setupNFTables).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ After a failure or an external change, the whole table is rewritten atomically, 
 Source: k8s.io/kubernetes/pkg/proxy/nftables/proxier.go.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Builds the shared dependencies: the runtime cache, API access and the pod worker registry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 
@@ -10,15 +8,19 @@ import msgspec
 from control_plane.api import v1
 from control_plane.client import events, rest
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import event_reporter, informers, machine, startup, tokens
+from control_plane.node.kubelet import event_reporter, informers, startup, tokens
 from control_plane.node.kubelet.cri.client import RuntimeClient
+from control_plane.node.kubelet.informers import Informers
+from control_plane.node.kubelet.machine import Machine
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.pods.mirror import MirrorClient
+from control_plane.node.kubelet.pods.static import Source
 from control_plane.node.kubelet.pods.workers import PodWorkers
 from control_plane.node.kubelet.runtime.cgroups import CgroupManager
 from control_plane.node.kubelet.runtime.health import RuntimeHealth
 from control_plane.node.kubelet.runtime.pleg import RuntimeCache
+from control_plane.node.kubelet.tokens import TokenManager
 from control_plane.node.kubelet.tracing import Spans
 
 
@@ -27,7 +29,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
     options: Options
     clock: Clock
-    machine: machine.Machine
+    machine: Machine
     addresses: tuple[str, ...]
     image_fs: str
     #: A path on the filesystem of the writable layers. It is empty if the runtime reports none.
@@ -42,9 +44,9 @@ class ApiServer(msgspec.Struct, frozen=True, kw_only=True):
     """The clients of the API server. A standalone kubelet has none."""
 
     client: rest.Client
-    informers: informers.Informers
+    informers: Informers
     recorder: events.EventRecorder
-    tokens: tokens.TokenManager
+    tokens: TokenManager
 
 
 class Base(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,7 +56,7 @@ class Base(msgspec.Struct, frozen=True, kw_only=True):
     group: asyncio.TaskGroup
     api: ApiServer | None
     cgroups: CgroupManager | None
-    static: tuple[static.Source, ...]
+    static: tuple[Source, ...]
     mirrors: MirrorClient
     workers: PodWorkers
     report: event_reporter.Reporter

@@ -1,7 +1,5 @@
 """Lists the kubelet's background loops by name."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -24,8 +22,8 @@ from control_plane.node.kubelet.server.pods_api import PodsApi
 
 _MIRRORS_SECONDS: Final = 5.0
 
-Loops = dict[str, Callable[[], Coroutine[Any, Any, None]]]
-StaticPods = dict[str, dict[str, v1.Pod]]
+type Loops = dict[str, Callable[[], Coroutine[Any, Any, None]]]
+type StaticPods = dict[str, dict[str, v1.Pod]]
 """Static pods by source kind and UID."""
 
 

@@ -1,7 +1,5 @@
 """Builds the components that maintain the Node object, its Lease and its certificates."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.api import meta, node_addresses, v1

@@ -1,7 +1,5 @@
 """Builds pod admission and the components that track the node's resources."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence
@@ -28,6 +26,7 @@ from control_plane.node.kubelet.node import (
 )
 from control_plane.node.kubelet.node.facts import NodeFacts
 from control_plane.node.kubelet.runtime import cgroups
+from control_plane.node.kubelet.shutdown import Shutdown
 
 _POLL_SECONDS: Final = 0.1
 _DELETED_POD_SECONDS: Final = 60.0
@@ -43,7 +42,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     base: Base
     storage: Storage
     placement: Placement
-    shutdown: shutdown.Shutdown
+    shutdown: Shutdown
     facts: NodeFacts
     devices: DeviceManager | None = None
 

@@ -1,26 +1,30 @@
 """Builds a complete kubelet without starting it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec
 
 from control_plane.client import rest
 from control_plane.node.kubelet.assembly import base, membership, node, plugins, pods, server, storage
+from control_plane.node.kubelet.assembly.base import Base
+from control_plane.node.kubelet.assembly.membership import Membership
+from control_plane.node.kubelet.assembly.node import Node
+from control_plane.node.kubelet.assembly.plugins import Plugins
+from control_plane.node.kubelet.assembly.pods import Pods
+from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.server.listener import Listener
 
 
 class Parts(msgspec.Struct, frozen=True, kw_only=True):
     """All components of a kubelet. ``membership`` is None in standalone mode."""
 
-    base: base.Base
-    plugins: plugins.Plugins
-    storage: storage.Storage
-    node: node.Node
-    pods: pods.Pods
+    base: Base
+    plugins: Plugins
+    storage: Storage
+    node: Node
+    pods: Pods
     listener: Listener
-    membership: membership.Membership | None
+    membership: Membership | None
 
 
 def build_kubelet(host: base.Host, client: rest.Client | None, group: asyncio.TaskGroup) -> Parts:

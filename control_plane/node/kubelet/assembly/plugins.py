@@ -1,7 +1,5 @@
 """Builds the managers for device plugins and Dynamic Resource Allocation (DRA)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.node.kubelet.assembly.base import Base

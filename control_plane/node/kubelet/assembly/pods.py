@@ -1,7 +1,5 @@
 """Builds the components that run pods."""
 
-from __future__ import annotations
-
 import glob
 
 import msgspec

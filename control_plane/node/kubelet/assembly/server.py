@@ -1,7 +1,5 @@
 """Builds the kubelet's HTTPS server (port 10250)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.client import rest

@@ -1,7 +1,5 @@
 """Builds the components that manage volumes, images, logs and disk space."""
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.node.kubelet import (
@@ -14,9 +12,13 @@ from control_plane.node.kubelet import (
 from control_plane.node.kubelet import image_gc as gc
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
+from control_plane.node.kubelet.eviction import EvictionManager
+from control_plane.node.kubelet.image_gc import GarbageCollector
 from control_plane.node.kubelet.pods.references import References
-from control_plane.node.kubelet.runtime import credential_providers, log_rotation, pull_records
-from control_plane.node.kubelet.runtime import image_pulls as images
+from control_plane.node.kubelet.runtime import credential_providers, log_rotation
+from control_plane.node.kubelet.runtime.image_pulls import ImageManager
+from control_plane.node.kubelet.runtime.log_rotation import LogRotation
+from control_plane.node.kubelet.runtime.pull_records import PullRecords
 from control_plane.node.kubelet.server.volume_stats import VolumeStats
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
@@ -26,16 +28,16 @@ from control_plane.node.kubelet.volumes.manager import VolumeManager
 class Storage(msgspec.Struct, frozen=True, kw_only=True):
     """The components that use or reclaim the node's disk space."""
 
-    images: images.ImageManager
-    pull_records: pull_records.PullRecords
+    images: ImageManager
+    pull_records: PullRecords
     csi: CsiPlugin | None
     references: References
     volumes: VolumeManager
     volume_stats: VolumeStats
     local: local_storage.LocalStorage
-    log_rotation: log_rotation.LogRotation
-    gc: gc.GarbageCollector
-    eviction: eviction.EvictionManager
+    log_rotation: LogRotation
+    gc: GarbageCollector
+    eviction: EvictionManager
 
 
 def build_storage_managers(base: Base, plugins: Plugins) -> Storage:

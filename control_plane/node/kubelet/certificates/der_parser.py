@@ -3,8 +3,6 @@
 Source: RFC 5280 section 4.1, ITU-T X.690.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 from collections.abc import Iterable

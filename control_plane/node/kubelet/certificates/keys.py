@@ -6,8 +6,6 @@ This is rarely needed, so the cryptography library is kept out of the kubelet's 
 Source: RFC 2986, RFC 5280.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -3,8 +3,6 @@
 Source: RFC 7468, encoding/pem.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import ssl

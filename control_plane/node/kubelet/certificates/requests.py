@@ -3,8 +3,6 @@
 Source: k8s.io/client-go/util/certificate/csr/csr.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/certificate/kubelet.go, k8s.io/client-go/util/certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging
@@ -36,7 +34,7 @@ _ADDRESS_CHECK_SECONDS = 10.0
 _CLOCK_CHECK_SECONDS = 60.0
 _MAX_PAUSE_SECONDS = 24 * 3600.0
 
-Identity = tuple[tuple[str, ...], tuple[str, ...]]
+type Identity = tuple[tuple[str, ...], tuple[str, ...]]
 """DNS names and IP addresses."""
 
 

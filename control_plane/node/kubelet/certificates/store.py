@@ -3,8 +3,6 @@
 Source: k8s.io/client-go/util/certificate/certificate_store.go.
 """
 
-from __future__ import annotations
-
 import glob
 import logging
 import os
@@ -54,7 +52,7 @@ class CertificateStore:
         try:
             with open(self.current_path, encoding="ascii") as stream:
                 return validity.covers_subject_alt_names(stream.read(), addresses, hostnames)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def save(self, certificate: str, key: str) -> str:
@@ -71,5 +69,5 @@ def _read_validity(path: str) -> validity.Validity | None:
     try:
         with open(path, encoding="ascii") as stream:
             return validity.parse_validity(stream.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

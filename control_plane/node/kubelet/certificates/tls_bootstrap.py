@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/certificate/{bootstrap/bootstrap,kubelet}.go,
 k8s.io/client-go/util/certificate.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

@@ -6,11 +6,9 @@ Each RPC has a method, and all but the event streams have a deadline. Transport 
 Source: k8s.io/cri-api/pkg/apis/runtime/v1, k8s.io/cri-client/pkg/remote_runtime.go (deadlines).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -27,7 +25,6 @@ _IMAGE: Final = "/runtime.v1.ImageService/"
 _STOP_MARGIN: Final = 120.0
 #: Upstream sets no deadline, and a large image can take hours. Runtimes abort pulls that make no progress.
 _PULL_SECONDS: Final = 24 * 3600.0
-_Event = TypeVar("_Event", bound=Message)
 
 
 class RuntimeCallError(Exception):
@@ -95,9 +92,9 @@ class RuntimeClient:
         except RpcError as error:
             raise RuntimeCallError(rpc_name, error.code.name, error.details) from error
 
-    async def _stream_events(
-        self, path: str, request: Any, event: type[_Event], metadata: Metadata = ()
-    ) -> AsyncIterator[_Event]:
+    async def _stream_events[Event: Message](
+        self, path: str, request: Any, event: type[Event], metadata: Metadata = ()
+    ) -> AsyncIterator[Event]:
         stream = self._channel.start_stream(path, request.SerializeToString(), metadata, end=True)
         try:
             while (data := await stream.read()) is not None:

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/types/labels.go, pkg/kubelet/kuberuntime/labels.go.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Converts CRI responses to the immutable types in ``state``."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/container/runtime.go (PodStatus, Status).
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from enum import StrEnum

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/devicemanager/pod_devices.go.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -28,7 +26,7 @@ class DeviceAllocation(msgspec.Struct, frozen=True):
     boot_id: str = ""
 
 
-Containers = dict[str, dict[str, DeviceAllocation]]
+type Containers = dict[str, dict[str, DeviceAllocation]]
 """Allocations by container name and resource."""
 
 

@@ -3,8 +3,6 @@
 ``control_plane.node.kubelet.managers`` overrides it when a resource manager policy is set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/devicemanager/manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -55,7 +53,7 @@ class _Resource(msgspec.Struct):
         return {name for name, device in self.devices.items() if self.plugin and device.health == HEALTHY}
 
 
-Reusable = dict[str, set[str]]
+type Reusable = dict[str, set[str]]
 """Devices of init containers that later containers can reuse, by resource."""
 
 

@@ -3,12 +3,10 @@
 Source: k8s.io/kubelet/pkg/apis/deviceplugin/v1beta1, kubernetes pkg/kubelet/cm/devicemanager/endpoint.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Collection, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -22,7 +20,6 @@ _SERVICE: Final = "/v1beta1.DevicePlugin/"
 _TIMEOUT: Final = 120.0
 _CONNECT_SECONDS: Final = 10.0
 _CONNECT_RETRY_SECONDS: Final = 0.2
-_ResponseT = TypeVar("_ResponseT", bound=Message)
 
 
 class PluginFailed(Exception):
@@ -107,9 +104,9 @@ class Plugin:
         with _naming_the_call("PreStartContainer"):
             await self._call_plugin("PreStartContainer", request, api.PreStartContainerResponse)
 
-    async def _call_plugin(
-        self, method: str, request: Message, response_type: type[_ResponseT]
-    ) -> _ResponseT:
+    async def _call_plugin[ResponseT: Message](
+        self, method: str, request: Message, response_type: type[ResponseT]
+    ) -> ResponseT:
         try:
             data = await self._channel.unary(_SERVICE + method, request.SerializeToString(), _TIMEOUT)
             return messages.decode(response_type, data)

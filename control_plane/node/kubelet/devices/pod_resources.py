@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/apis/podresources (server_v1.go, server_v1alpha1.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence

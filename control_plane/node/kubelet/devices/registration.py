@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/devicemanager/plugin/v1beta1/server.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

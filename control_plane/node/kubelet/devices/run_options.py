@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/devicemanager/pod_devices.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

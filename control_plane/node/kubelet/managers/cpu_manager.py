@@ -6,8 +6,6 @@ result.
 Source: kubernetes pkg/kubelet/cm/cpumanager/policy_static.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from fractions import Fraction
 
@@ -19,7 +17,7 @@ from control_plane.node.kubelet.managers.errors import AllocationError, StateMis
 from control_plane.node.kubelet.managers.topology import Topology, iter_numa_masks
 from control_plane.node.kubelet.managers.topology_hints import Hint
 
-Assignments = dict[str, dict[str, CpuSet]]
+type Assignments = dict[str, dict[str, CpuSet]]
 """Exclusive CPUs by pod UID and container name."""
 
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/cpumanager/cpu_assignment.go, KEP-2902 (spread over nodes).
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Collection, Iterable, Sequence

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/devicemanager/topology_hints.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from control_plane.api import v1

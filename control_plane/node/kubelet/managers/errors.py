@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/admission.
 """
 
-from __future__ import annotations
-
 
 class AllocationError(Exception):
     """An allocation failed. The ``reason`` and message appear in the pod's status."""

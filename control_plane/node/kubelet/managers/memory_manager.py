@@ -6,8 +6,6 @@ checkpoints and applies the result.
 Source: kubernetes pkg/kubelet/cm/memorymanager/policy_static.go, KEP-1769.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
@@ -25,7 +23,7 @@ from control_plane.node.kubelet.managers.topology import (
 )
 from control_plane.node.kubelet.managers.topology_hints import Hint
 
-Reserved = Mapping[int, Mapping[str, int]]
+type Reserved = Mapping[int, Mapping[str, int]]
 """Reserved bytes by NUMA node and resource."""
 
 
@@ -47,8 +45,8 @@ class NodeState(msgspec.Struct, rename="camel"):
     cells: list[int]
 
 
-Nodes = dict[int, NodeState]
-Assignments = dict[str, dict[str, list[MemoryBlock]]]
+type Nodes = dict[int, NodeState]
+type Assignments = dict[str, dict[str, list[MemoryBlock]]]
 
 
 def requested_memory(pod: v1.Pod, container: v1.Container) -> dict[str, int]:

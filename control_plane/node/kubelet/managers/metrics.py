@@ -1,7 +1,5 @@
 """Upstream's metrics of the managers. Source: kubernetes pkg/kubelet/metrics/metrics.go."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
@@ -18,7 +16,7 @@ ADMISSION_ERRORS: Final = Counter(
     "kubelet_topology_manager_admission_errors",
     "The number of admission request failures where resources could not be aligned.",
 )
-PinningCounters = tuple[Counter, Counter]
+type PinningCounters = tuple[Counter, Counter]
 CPU_PINNING: Final[PinningCounters] = (
     Counter(
         "kubelet_cpu_manager_pinning_requests", "The number of cpu core allocations which required pinning."

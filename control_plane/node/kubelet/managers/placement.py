@@ -6,8 +6,6 @@ Source: kubernetes pkg/kubelet/cm/topologymanager/scope*.go, pkg/kubelet/cm/cpum
 pkg/kubelet/cm/internal_container_lifecycle_linux.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

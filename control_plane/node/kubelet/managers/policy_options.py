@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/cm/{cpumanager,topologymanager}/policy_options.go
 pkg/kubelet/cm/memorymanager/memory_manager.go (validateReservedMemory).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ In this package, "node" means NUMA node. Sets of nodes are bit masks.
 Source: google/cadvisor utils/sysinfo/sysinfo.go, kubernetes pkg/kubelet/cm/cpumanager/topology/topology.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import pathlib
 from collections.abc import Iterable, Iterator, Mapping
@@ -21,7 +19,7 @@ from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.cpuset import CpuSet
 
 ROOT: Final = "/sys/devices/system"
-Level = Literal["node", "socket", "core", "cache"]
+type Level = Literal["node", "socket", "core", "cache"]
 
 
 class Cpu(msgspec.Struct, frozen=True):

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/topologymanager (policy*.go, numa_info.go, bitmask).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction
 from typing import Final, Literal
@@ -13,7 +11,7 @@ import msgspec
 
 from control_plane.node.kubelet.managers.topology import Topology, numa_mask_of, numa_nodes_of
 
-Policy = Literal["none", "best-effort", "restricted", "single-numa-node"]
+type Policy = Literal["none", "best-effort", "restricted", "single-numa-node"]
 
 
 class Hint(msgspec.Struct, frozen=True):
@@ -27,7 +25,7 @@ ANY_NUMA_NODE: Final = Hint(None, True)
 NO_AFFINITY: Final = Hint(None, False)
 """The hint that is used without a Topology Manager policy."""
 
-Hints = Mapping[str, Sequence[Hint] | None]
+type Hints = Mapping[str, Sequence[Hint] | None]
 """Hints by resource. None means no preference, and an empty list means that no placement works."""
 
 

@@ -4,15 +4,13 @@ Source: kubernetes pkg/kubelet/lifecycle/predicate.go, pkg/kubelet/eviction/evic
 pkg/kubelet/sysctl (allowlist.go, safe_sysctls.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
 
 from control_plane.api import meta, node_affinity, quantity, tolerations, v1, validation_names
 from control_plane.node.kubelet import pod_util, resource_conversion
 
-Rejection = tuple[str, str]
+type Rejection = tuple[str, str]
 """The reason and message of a rejection."""
 
 #: Sysctls that a pod can set without affecting other pods.

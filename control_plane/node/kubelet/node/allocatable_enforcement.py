@@ -6,8 +6,6 @@ eviction starts.
 Source: kubernetes pkg/kubelet/cm/node_container_manager_linux.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from fractions import Fraction
 from typing import Final

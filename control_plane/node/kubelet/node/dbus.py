@@ -6,8 +6,6 @@ locks are, and it always sends Hello, which systemd's private socket does not su
 Source: D-Bus specification (EXTERNAL authentication, passing of file descriptors).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

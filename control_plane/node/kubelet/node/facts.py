@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet_node_status.go (defaultNodeStatusFuncs).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

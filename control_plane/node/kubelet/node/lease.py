@@ -3,8 +3,6 @@
 Source: k8s.io/component-helpers/apimachinery/lease/controller.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -3,8 +3,6 @@
 Source: systemd's inhibitor locks (org.freedesktop.login1(5)), kubernetes pkg/kubelet/nodeshutdown/systemd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pathlib

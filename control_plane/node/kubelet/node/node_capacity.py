@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/nodestatus/setters.go (MachineInfo).
 """
 
-from __future__ import annotations
-
 import math
 from fractions import Fraction
 

@@ -1,7 +1,5 @@
 """The facts from which a Node's status is computed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 

@@ -6,8 +6,6 @@ Source: kubernetes pkg/kubelet/oom/oom_watcher_linux.go, google/cadvisor utils/o
 Documentation/ABI/testing/dev-kmsg.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

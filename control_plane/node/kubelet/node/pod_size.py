@@ -1,7 +1,5 @@
 """Rejects new pods with more containers, volumes or references than the kubelet's limits allow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from control_plane.api import v1

@@ -5,8 +5,6 @@ It prefers few victims with small requests, in the order BestEffort, Burstable, 
 Source: kubernetes pkg/kubelet/preemption/preemption.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import Final
@@ -17,7 +15,7 @@ from control_plane.node.kubelet import pod_util, resource_conversion
 MESSAGE: Final = "Preempted in order to admit critical pod"
 _CLASSES: Final = ("Guaranteed", "Burstable", "BestEffort")
 
-Amounts = dict[str, Fraction]
+type Amounts = dict[str, Fraction]
 
 
 class NoVictims(Exception):

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/nodestatus/setters.go (ReadyCondition).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.node.kubelet.runtime.health import RuntimeHealth

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/allocation/handlers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from control_plane.api import v1

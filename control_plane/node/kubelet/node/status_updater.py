@@ -6,8 +6,6 @@ report is due.
 Source: kubernetes pkg/kubelet/kubelet_node_status.go (registerWithAPIServer, tryUpdateNodeStatus).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

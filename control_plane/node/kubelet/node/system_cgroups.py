@@ -6,8 +6,6 @@ Source: kubernetes pkg/kubelet/cm/container_manager_linux.go (ensureSystemCgroup
 ensureProcessInContainerWithOOMScore).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

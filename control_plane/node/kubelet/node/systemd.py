@@ -3,8 +3,6 @@
 Source: org.freedesktop.systemd1(5).
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from typing import Final

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/active_deadline.go.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

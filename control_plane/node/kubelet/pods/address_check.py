@@ -1,7 +1,5 @@
 """Has a pod's sandbox replaced if its address is no longer routed to this node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ sources have synced, pods in the runtime without a worker are killed.
 Source: kubernetes pkg/kubelet/kubelet.go (HandlePod*, HandlePodCleanups), pkg/kubelet/pod_workers.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

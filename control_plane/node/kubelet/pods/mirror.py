@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/pod/mirror_client.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

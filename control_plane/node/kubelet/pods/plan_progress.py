@@ -5,8 +5,6 @@ started does not run until its postStart hook has returned. One that was killed 
 finished, whatever its restart policy, and the API server would not let it leave the terminated state again.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from control_plane.node.kubelet import pod_actions

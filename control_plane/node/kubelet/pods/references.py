@@ -1,7 +1,5 @@
 """Resolves a pod's ConfigMaps, Secrets, PVCs and projected credentials. They need an API server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -8,8 +8,6 @@ Source: kubernetes pkg/kubelet/allocation (allocation_manager.go, state), pkg/ku
 (computePodResizeAction, doPodResizeAction), pkg/apis/core/types.go (PodResizePending, PodResizeInProgress).
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os
@@ -33,8 +31,8 @@ POD: Final = ""
 #: Numbers the pending resizes of all pods in the order of their arrival.
 _ARRIVALS: Final = itertools.count()
 
-Resources = dict[str, v1.ResourceRequirements]
-Fits = Callable[[v1.Pod], admission.Rejection | None]
+type Resources = dict[str, v1.ResourceRequirements]
+type Fits = Callable[[v1.Pod], admission.Rejection | None]
 """Returns why a resize does not fit (Deferred or Infeasible, and a message), or None."""
 
 

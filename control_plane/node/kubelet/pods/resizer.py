@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (doPodResizeAction).
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.api import meta, v1

@@ -6,8 +6,6 @@ previous pod keeps running. If several files define the same pod, the last one i
 Source: kubernetes pkg/kubelet/config/{file,file_linux,common}.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy
@@ -55,10 +53,10 @@ _FROM_API: Final = {
 }
 """Maps volume and projection types to the API resource that they need."""
 
-_Stamp = tuple[int, ...]
+type _Stamp = tuple[int, ...]
 """Changes whenever a file does. Copies and images often preserve the modification time."""
 
-OnPods = Callable[[dict[str, v1.Pod]], None]
+type OnPods = Callable[[dict[str, v1.Pod]], None]
 
 
 class ManifestError(ValueError):
@@ -105,7 +103,7 @@ def _load_as_earlier_releases(text: bytes) -> meta.Object | None:
             return None
         for item in document.get("items") or () if document["kind"] == "PodList" else [document]:
             codec.check(copy.deepcopy({**item, "apiVersion": "v1", "kind": "Pod"}), _POD)
-    except (yaml.YAMLError, errors.StatusError, TypeError, ValueError, RecursionError):
+    except yaml.YAMLError, errors.StatusError, TypeError, ValueError, RecursionError:
         return None
     return document
 

@@ -6,8 +6,6 @@ be secrets, so they are never logged or sent to another host.
 Source: kubernetes pkg/kubelet/config/{http,common}.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging
@@ -29,7 +27,7 @@ _LIMIT: Final = 10 << 20
 _MAX_REQUESTS: Final = 10
 _URL_CREDENTIALS: Final = re.compile(r"//[^/]*@")
 
-Headers = tuple[tuple[str, str], ...]
+type Headers = tuple[tuple[str, str], ...]
 
 
 class UrlSource:

@@ -5,8 +5,6 @@ Only fields that the kubelet relies on are checked. The API server validates the
 Source: kubernetes pkg/apis/core/validation/validation.go (ValidatePodCreate).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -15,7 +13,7 @@ from control_plane.api import errors, v1, validation_names
 _RESTART_POLICIES: Final = ("Always", "OnFailure", "Never")
 _DNS_POLICIES: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "None")
 
-FieldErrors = list[errors.FieldError]
+type FieldErrors = list[errors.FieldError]
 
 
 def validation_errors(pod: v1.Pod) -> FieldErrors:

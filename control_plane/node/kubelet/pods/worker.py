@@ -8,8 +8,6 @@ Source: kubernetes pkg/kubelet/pod_workers.go, pkg/kubelet/kubelet.go (SyncPod, 
 SyncTerminatedPod).
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

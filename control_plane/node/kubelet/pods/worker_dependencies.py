@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet.go (the fields of Kubelet that SyncPod uses).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/pod_workers.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 
 from control_plane.api import meta, v1

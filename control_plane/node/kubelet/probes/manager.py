@@ -7,8 +7,6 @@ pod worker.
 Source: kubernetes pkg/kubelet/prober/{prober_manager,worker,prober}.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -48,7 +46,7 @@ PROBES: Final = Counter(
     ("probe_type", "result", "container", "pod", "namespace", "pod_uid"),
 )
 
-Key = tuple[str, str]
+type Key = tuple[str, str]
 """probe kind, container id"""
 
 

@@ -4,8 +4,6 @@ The note is a file in the pod's directory, which the pod cannot reach. Its mtime
 copier that is killed does not switch the probes off for good.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/dra/state.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 

@@ -3,11 +3,9 @@
 Source: k8s.io/kubelet/pkg/apis/dra/v1, kubernetes pkg/kubelet/cm/dra/manager.go (messages).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -22,7 +20,6 @@ _SERVICE: Final = "/k8s.io.kubelet.pkg.apis.dra.{}/"
 #: Supported services in order of preference. Their messages are identical.
 VERSIONS: Final = ("v1.DRAPlugin", "v1beta1.DRAPlugin")
 _TIMEOUT: Final = 45.0
-_ResponseT = TypeVar("_ResponseT", bound=Message)
 
 
 class ClaimError(Exception):
@@ -72,9 +69,9 @@ class Driver:
         if results[uid].error:
             raise ClaimError(f"NodeUnprepareResources failed for ResourceClaim {name}: {results[uid].error}")
 
-    async def _call_driver(
-        self, method: str, request: Message, response_type: type[_ResponseT]
-    ) -> _ResponseT:
+    async def _call_driver[ResponseT: Message](
+        self, method: str, request: Message, response_type: type[ResponseT]
+    ) -> ResponseT:
         start_time, code = time.perf_counter(), Code.OK
         try:
             data = await self._channel.unary(

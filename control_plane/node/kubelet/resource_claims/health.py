@@ -3,8 +3,6 @@
 Source: k8s.io/kubelet/pkg/apis/dra-health, kubernetes pkg/kubelet/cm/dra/healthinfo.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/cm/dra (manager.go, claiminfo.go, plugin/dra_plugin_manager.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

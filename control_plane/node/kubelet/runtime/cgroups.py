@@ -6,8 +6,6 @@ Source: kubernetes
 pkg/kubelet/cm/{cgroup_manager_linux,pod_container_manager_linux,qos_container_manager_linux}.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import glob
@@ -39,7 +37,7 @@ _UNIT_BYTES: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 #: systemd stores a CPU quota in whole percent, which is this many microseconds per second.
 _SYSTEMD_QUOTA_STEP: Final = 10_000
 
-CgroupName = tuple[str, ...]
+type CgroupName = tuple[str, ...]
 
 
 class CgroupError(Exception):

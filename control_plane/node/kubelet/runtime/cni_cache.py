@@ -6,8 +6,6 @@ every attempt to tear down the sandbox's network fails; without the file, teardo
 Source: github.com/containernetworking/cni libcni/api.go (cacheAdd, getCachedResult).
 """
 
-from __future__ import annotations
-
 import glob
 import ipaddress
 import json

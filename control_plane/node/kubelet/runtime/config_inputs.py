@@ -1,7 +1,5 @@
 """What a container's configuration depends on, other than its pod."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import msgspec

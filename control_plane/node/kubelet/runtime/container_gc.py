@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_gc.go, pkg/kubelet/pod_container_deletor.go.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

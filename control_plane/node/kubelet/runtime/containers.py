@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging
@@ -56,9 +54,9 @@ log = logging.getLogger(__name__)
 STARTING_SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 10.0
 
-Record = Callable[[v1.Pod, str, str, str, str], None]
+type Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
-ApiObjects = tuple[tuple[v1.Service, ...], Mapping[tuple[str, str], meta.Object | None]]
+type ApiObjects = tuple[tuple[v1.Service, ...], Mapping[tuple[str, str], meta.Object | None]]
 """The Services, and a pod's readable ConfigMaps and Secrets by kind and name."""
 
 

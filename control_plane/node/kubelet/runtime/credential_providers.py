@@ -6,8 +6,6 @@ duration. A failed plugin is skipped, because the image may need no credentials.
 Source: KEP-2133, KEP-4412, kubernetes pkg/credentialprovider/plugin/plugin.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging
@@ -204,7 +202,7 @@ class _Plugin:
         try:
             response = msgspec.json.decode(stdout, type=Response)
             seconds = parse_duration(response.cache_duration or provider.default_cache_duration)
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             # The decoding error may quote the response, which is secret.
             raise _ProviderFailed("error decoding credential provider plugin response from stdout") from None
         if response.api_version != provider.api_version:

@@ -3,14 +3,12 @@
 Source: kubernetes pkg/kubelet/images/pullmanager/image_pull_policies.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from control_plane.component_base.kubelet_configuration import PullPolicy
 from control_plane.node.kubelet.runtime import registry_credentials
 
-Verify = Callable[[str, bool], bool]
+type Verify = Callable[[str, bool], bool]
 """Takes an image and whether the kubelet pulled it. Returns whether credentials must be verified."""
 
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/{kuberuntime_sandbox,kuberuntime_container_linux}.go.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

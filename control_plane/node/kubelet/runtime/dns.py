@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/network/dns/dns.go.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go (setTerminationGracePeriod).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, cast
 

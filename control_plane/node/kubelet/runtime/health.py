@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet.go (updateRuntimeUp), pkg/kubelet/runtime.go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/images/image_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -35,7 +33,7 @@ _PULL_ERROR_CAUSES: Final = {
     "SignatureValidationFailed": "the signature validation failed",
 }
 
-Record = Callable[[str, str, str], None]
+type Record = Callable[[str, str, str], None]
 """(event type, reason, message)"""
 
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (getImageVolumes), KEP-4639.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -7,8 +7,6 @@ Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go (calcRestart
 removeContainerLog), legacy.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json
@@ -34,7 +32,7 @@ def parse_record(line: bytes) -> tuple[bytes, bytes] | None:
         try:
             record = json.loads(line.decode("utf-8", "replace"))
             return record["time"].encode(), record.get("log", "").encode(errors="replace")
-        except (ValueError, KeyError, AttributeError, RecursionError):
+        except ValueError, KeyError, AttributeError, RecursionError:
             return None
     parts = line.split(b" ", 3)
     if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):

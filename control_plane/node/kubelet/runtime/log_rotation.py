@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/logs/container_log_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import glob

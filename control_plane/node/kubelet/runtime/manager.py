@@ -6,8 +6,6 @@ One container's failure does not block the others. It is recorded for the status
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (SyncPod, KillPod), kuberuntime_sandbox.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ twice.
 Source: kubernetes pkg/kubelet/pleg/generic.go, pkg/kubelet/container/cache.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/lifecycle/handlers.go, pkg/probe/*, pkg/kubelet/prober/prober.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Sequence

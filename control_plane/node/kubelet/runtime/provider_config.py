@@ -3,8 +3,6 @@
 Source: kubernetes pkg/credentialprovider/plugin/config.go, k8s.io/kubelet/config/v1/types.go.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator, Sequence

@@ -9,8 +9,6 @@ Unlike in upstream, so does a repository under which the runtime has a pulled im
 Source: KEP-2535, kubernetes pkg/kubelet/images/pullmanager (image_pull_manager.go, fs_pullrecords.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging
@@ -18,7 +16,7 @@ import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from datetime import datetime
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 
@@ -36,7 +34,7 @@ _MAX_SECRETS_PER_RECORD: Final = 100
 #: Stands for pulls whose repositories a record has lost, so that none of the image's names looks preloaded.
 _UNKNOWN_REPOSITORY: Final = "unknown.invalid/unknown"
 
-_Version = Literal["kubelet.config.k8s.io/v1beta1", "kubelet.config.k8s.io/v1alpha1"]
+type _Version = Literal["kubelet.config.k8s.io/v1beta1", "kubelet.config.k8s.io/v1alpha1"]
 _VERSION: Final[_Version] = "kubelet.config.k8s.io/v1beta1"
 
 
@@ -84,9 +82,6 @@ class ImagePulledRecord(
     last_updated_time: datetime
     image_ref: str
     credential_mapping: dict[str, Access] = {}
-
-
-_Record = TypeVar("_Record", ImagePullIntent, ImagePulledRecord)
 
 
 def access_from_credentials(credential: registry_credentials.RegistryCredentials | None) -> Access:
@@ -305,7 +300,9 @@ def _remove_record(path: str) -> None:
         log.warning("cannot delete an image pull record: %s", error)
 
 
-def _read_record(path: str, record_type: type[_Record]) -> _Record | None:
+def _read_record[Record: (ImagePullIntent, ImagePulledRecord)](
+    path: str, record_type: type[Record]
+) -> Record | None:
     """Reads a record, or returns None if it does not exist.
 
     Raises: OSError, DecodeError.
@@ -317,7 +314,9 @@ def _read_record(path: str, record_type: type[_Record]) -> _Record | None:
         return None
 
 
-def _read_all_records(directory: str, record_type: type[_Record]) -> Iterator[_Record]:
+def _read_all_records[Record: (ImagePullIntent, ImagePulledRecord)](
+    directory: str, record_type: type[Record]
+) -> Iterator[Record]:
     """Yields the readable records in a directory."""
     for name in sorted(os.listdir(directory)) if os.path.isdir(directory) else ():
         if name.startswith(_PREFIX) and not name.endswith(".tmp"):

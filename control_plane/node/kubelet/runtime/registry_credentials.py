@@ -6,8 +6,6 @@ The most specific match is tried first.
 Source: kubernetes pkg/credentialprovider (keyring.go, config.go), secrets/secrets.go.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kuberuntime/security_context.go, pkg/securitycontext/util.go.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Final, cast

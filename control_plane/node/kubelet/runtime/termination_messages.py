@@ -1,7 +1,5 @@
 """Reads a container's termination message from its file or the end of its log."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Final

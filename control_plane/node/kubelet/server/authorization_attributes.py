@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/server/auth.go (NodeRequestAttributes; fine-grained authorization, KEP 2862).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import meta

@@ -6,8 +6,6 @@ cgroups.
 Source: google/cadvisor metrics/prometheus.go, kubernetes pkg/kubelet/server/server.go (labels).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -24,7 +22,7 @@ _CFS_PERIOD: Final = 100_000
 #: The only name that ends like a counter's without being one.
 _INODES: Final = "container_fs_inodes_total"
 
-Families = dict[str, list[str]]
+type Families = dict[str, list[str]]
 
 
 class _LayerFilesystem(NamedTuple):

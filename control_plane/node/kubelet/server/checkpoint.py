@@ -6,8 +6,6 @@ includes secrets. Archives are never deleted automatically.
 Source: kubernetes pkg/kubelet/server/server.go (checkpoint), pkg/kubelet/kubelet.go (CheckpointContainer).
 """
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 Source: google/cadvisor metrics/prometheus.go (names, units); the kernel's admin-guide/iostats; proc(5).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,15 +4,13 @@ Source: google/cadvisor metrics/prometheus.go and container/libcontainer/handler
 kernel's cgroup-v1 and cgroup-v2 documents, KEP-4205 (pressure).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-Read = Callable[[str, str], str]
+type Read = Callable[[str, str], str]
 """Reads a cgroup file, given its v1 controller and name. A missing file is empty."""
-Sample = tuple[str, Mapping[str, str], float]
+type Sample = tuple[str, Mapping[str, str], float]
 """The metric name without ``container_``, extra labels, and the value."""
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")

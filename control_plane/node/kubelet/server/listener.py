@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/server/server.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -25,20 +23,21 @@ from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import cri_translation
-from control_plane.node.kubelet.runtime import pleg as cache
+from control_plane.node.kubelet.runtime.pleg import RuntimeCache
 from control_plane.node.kubelet.server import (
     authorization_attributes,
-    cadvisor,
     logs,
     stats,
-    system_logs,
     tls,
     tunnel,
 )
+from control_plane.node.kubelet.server.cadvisor import Cadvisor
+from control_plane.node.kubelet.server.stats import StatsProvider
+from control_plane.node.kubelet.server.system_logs import SystemLogs
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[[http.Request], Awaitable[http.Response]]
+type Handler = Callable[[http.Request], Awaitable[http.Response]]
 _STREAMS: Final = ("exec", "attach", "portForward")
 #: The endpoints that ``enableDebuggingHandlers`` controls.
 _DEBUGGING: Final = frozenset((*_STREAMS, "run", "logs", "containerLogs", "runningpods", "checkpoint"))
@@ -64,16 +63,16 @@ class Deps(msgspec.Struct, frozen=True, kw_only=True):
     pods: Callable[[], Sequence[v1.Pod]]
     find: Callable[[str, str], v1.Pod | None]
     with_status: Callable[[v1.Pod], v1.Pod]
-    cache: cache.RuntimeCache
+    cache: RuntimeCache
     runtime: client.RuntimeClient
-    stats: stats.StatsProvider
-    cadvisor: cadvisor.Cadvisor
+    stats: StatsProvider
+    cadvisor: Cadvisor
     clock: Clock
     healthy: Callable[[], str]
     config: meta.Object
     pages: zpages.Pages
     log_root: str
-    system_logs: system_logs.SystemLogs
+    system_logs: SystemLogs
 
 
 def _json_response(body: object) -> http.Response:

@@ -7,8 +7,6 @@ Source: kubernetes pkg/kubelet/kuberuntime/logs (cri-client logs.go), pkg/kubele
 (getContainerLogs).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -210,7 +208,7 @@ class _Formatter:
         return output
 
 
-async def read(path: str, options: LogOptions, running: Callable[[], bool]) -> AsyncGenerator[bytes, None]:
+async def read(path: str, options: LogOptions, running: Callable[[], bool]) -> AsyncGenerator[bytes]:
     """Yields chunks of the log. Following ends when the container has stopped.
 
     Raises:

@@ -5,8 +5,6 @@ A watch sends every pod and then each change. The protobuf tables are loaded on 
 Source: kubernetes pkg/kubelet/apis/pods/server.go, k8s.io/kubelet/pkg/apis/pods/v1alpha1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

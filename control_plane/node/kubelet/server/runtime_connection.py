@@ -3,8 +3,6 @@
 ``asyncio.StreamReader`` copies every byte three times. This passes on the chunks as the socket returns them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

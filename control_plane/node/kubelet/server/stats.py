@@ -5,8 +5,6 @@ Figures come from the runtime (containers), the cgroups (pods, node) and the dis
 Source: k8s.io/kubelet/pkg/apis/stats/v1alpha1/types.go, kubernetes pkg/kubelet/stats/cri_stats_provider.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Mapping, Sequence
@@ -23,6 +21,7 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cgroups, pleg
 from control_plane.node.kubelet.server import kernel_stats, system_containers
 from control_plane.node.kubelet.server.system_containers import psi_stats
+from control_plane.node.kubelet.swap import SwapUsage
 
 #: Entries of the CPU time history that are not containers.
 _NOT_CONTAINERS: Final = frozenset({"/", "kubelet", "misc", "pods"})
@@ -49,7 +48,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     page_faults: int
     layer_bytes: int
     layer_inodes: int
-    swap: swap.SwapUsage | None = None
+    swap: SwapUsage | None = None
     available: int = 0
     major_page_faults: int = 0
     of_pod: tuple[int, int] | None = None

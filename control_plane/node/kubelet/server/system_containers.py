@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/server/stats/summary_sys_containers.go.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
@@ -14,7 +12,7 @@ from control_plane.node.kubelet.server import kernel_stats
 
 _PODS: Final = ("kubepods",)
 
-Rate = Callable[[str, int], int]
+type Rate = Callable[[str, int], int]
 """Takes a name and its cumulative CPU nanoseconds, and returns the usage in nanocores."""
 
 

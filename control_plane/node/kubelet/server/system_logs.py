@@ -8,8 +8,6 @@ Source: kubernetes pkg/kubelet/kubelet.go (logServer), kubelet_server_journal.go
 kubelet_server_journal_linux.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -35,7 +33,7 @@ _MAX_NAME_LENGTH: Final = 256
 _UNSAFE: Final = re.compile(r"[^a-zA-Z\-_.:0-9@]")
 _OPTIONS: Final = ("sinceTime", "untilTime", "tailLines", "boot", "pattern")
 
-FieldErrors = list[errors.FieldError]
+type FieldErrors = list[errors.FieldError]
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
@@ -194,7 +192,7 @@ class SystemLogs:
         content_type = "application/octet-stream" if encoding else media_type or "text/plain; charset=utf-8"
         return http.Response(_stream_file(real_path), content_type=content_type)
 
-    async def _stream_service_logs(self, log_query: Query) -> AsyncGenerator[bytes, None]:
+    async def _stream_service_logs(self, log_query: Query) -> AsyncGenerator[bytes]:
         """Streams the journal for services that use it, then the log files of the others."""
         try:
             units = (
@@ -230,7 +228,7 @@ class SystemLogs:
                 yield data
 
 
-async def _stream_command_output(*arguments: str) -> AsyncGenerator[bytes, None]:
+async def _stream_command_output(*arguments: str) -> AsyncGenerator[bytes]:
     """Streams a command's output. The command is stopped at the query timeout or when the reader closes."""
     process = await asyncio.create_subprocess_exec(
         *arguments, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
@@ -259,7 +257,7 @@ def _error_response(field_errors: FieldErrors, status: int) -> http.Response:
     return http.text_response(f"[{text}]\n" if len(field_errors) > 1 else f"{text}\n", status)
 
 
-async def _stream_file(path: str) -> AsyncGenerator[bytes, None]:
+async def _stream_file(path: str) -> AsyncGenerator[bytes]:
     with open(path, "rb") as stream:  # noqa: ASYNC230 - read in a thread
         while data := await asyncio.to_thread(stream.read, _BLOCK):
             yield data

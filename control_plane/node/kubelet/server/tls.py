@@ -3,8 +3,6 @@
 Source: kubernetes cmd/kubelet/app/server.go (InitializeTLS), pkg/kubelet/certificate/kubelet.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

@@ -8,8 +8,6 @@ Source: kubernetes pkg/kubelet/server/server.go (getExec, getAttach, getPortForw
 k8s.io/kubelet/pkg/cri/streaming.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

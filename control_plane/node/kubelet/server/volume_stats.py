@@ -6,8 +6,6 @@ Source: kubernetes pkg/kubelet/server/stats/volume_stat_calculator.go,
 pkg/kubelet/metrics/collectors/volume_stats.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

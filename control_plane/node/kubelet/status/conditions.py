@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/status/generate.go, pkg/kubelet/types/pod_status.go.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import cast
 

@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus,
 convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import cast

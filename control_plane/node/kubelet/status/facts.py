@@ -1,7 +1,5 @@
 """The inputs from which a pod's status is computed."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 from datetime import datetime

@@ -4,8 +4,6 @@ Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus,
 convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from operator import itemgetter
 from typing import Literal

@@ -6,8 +6,6 @@ its UID as a precondition.
 Source: kubernetes pkg/kubelet/status/status_manager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/kubelet/kubelet_pods.go (getPhase).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from control_plane.api import v1

@@ -3,8 +3,6 @@
 Source: KEP-5419, kubernetes pkg/kubelet/kubelet_pods.go (convertToAPIPodLevelResourcesStatus).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 

@@ -6,8 +6,6 @@ name is a symlink through ``..data``.
 Source: kubernetes pkg/volume/util/atomic_writer.go.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -6,8 +6,6 @@ container would then get the wrong disk. Upstream's kubelet holds the device thr
 Source: kubernetes pkg/volume/util/util.go (MapBlockVolume), pkg/volume/util/volumepathhandler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ Each entry is ``NAME='value'``. Values are single-quoted literals and may span l
 Source: KEP-3721, kubernetes pkg/kubelet/util/env/env_util.go.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

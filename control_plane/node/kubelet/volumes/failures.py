@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/util/operationexecutor/operation_generator.go, pkg/kubelet/volumemanager.
 """
 
-from __future__ import annotations
-
 from control_plane.node.kubelet.volumes.csi.expansion import ExpansionFailed
 from control_plane.node.kubelet.volumes.csi.volumes import AttachLimitExceeded, AttachTimeout, StageFailed
 from control_plane.node.kubelet.volumes.payload import VolumeError

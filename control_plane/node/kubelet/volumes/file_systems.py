@@ -3,8 +3,6 @@
 Source: k8s.io/mount-utils mount_linux.go (formatAndMountSensitive), resizefs_linux.go (Resize).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -15,7 +13,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 
 log = logging.getLogger(__name__)
 
-Run = Callable[..., Awaitable[bytes]]
+type Run = Callable[..., Awaitable[bytes]]
 """See ``subprocesses.run``."""
 
 #: Checking a large disk takes a long time.

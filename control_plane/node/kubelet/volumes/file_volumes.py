@@ -6,8 +6,6 @@ to the pod's budget before its files are built, and they are written in a thread
 Source: kubernetes pkg/volume/{emptydir,configmap,secret,downwardapi,projected}.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

@@ -5,8 +5,6 @@ Other pods may be writing to the volume meanwhile, so every file is changed thro
 Source: kubernetes pkg/volume/volume_linux.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -33,7 +31,7 @@ _FILE_MODE_MASK: Final = 0o660
 _DIRECTORY_MODE_MASK: Final = _FILE_MODE_MASK | 0o110 | stat.S_ISGID
 
 
-Record = Callable[[v1.Pod, str, str, str, str], None]
+type Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
 
 

@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/hostpath/host_path.go.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

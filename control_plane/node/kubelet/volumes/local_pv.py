@@ -9,8 +9,6 @@ before any mount and removed last.
 Source: kubernetes pkg/volume/local/local.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -30,7 +28,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 PLUGIN: Final = "kubernetes.io/local-volume"
 _ESCAPED_PLUGIN_NAME: Final = "kubernetes.io~local-volume"
 
-Record = Callable[[v1.Pod, str, str, str, str], None]
+type Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
 
 

@@ -6,8 +6,6 @@ Secrets and tokens up to date. A volume stays mounted if its source is deleted.
 Source: kubernetes pkg/kubelet/volumemanager, pkg/volume/emptydir.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

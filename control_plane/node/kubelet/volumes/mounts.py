@@ -3,8 +3,6 @@
 Source: mount(2), util-linux's meaning of propagation.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

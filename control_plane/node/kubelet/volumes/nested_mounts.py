@@ -5,8 +5,6 @@ These volumes are mounted read-only, so the runtime cannot create the mount poin
 Source: kubernetes pkg/volume/util/nested_volumes.go.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

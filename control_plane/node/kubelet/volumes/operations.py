@@ -6,17 +6,14 @@ so that a slow driver or API server delays neither a restart nor the pod's other
 Source: kubernetes pkg/kubelet/volumemanager (WaitForAttachAndMount), pkg/volume/util/nestedpendingoperations.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from control_plane.lib import tasks
 from control_plane.node.kubelet import offloading
 
-T = TypeVar("T")
-Attempts = Mapping[str, Callable[[], Awaitable[T]]]
+type Attempts[T] = Mapping[str, Callable[[], Awaitable[T]]]
 
 #: A restarted container normally sees the current ConfigMaps, Secrets and tokens.
 REFRESH_WAIT_SECONDS: Final = 3.0
@@ -24,7 +21,7 @@ REFRESH_WAIT_SECONDS: Final = 3.0
 _REFRESH_INTERVAL_SECONDS: Final = 60.0
 
 
-class VolumeOperations(Generic[T]):
+class VolumeOperations[T]:
     """By volume name, ``results`` has the last success, and ``errors`` a failure since then."""
 
     def __init__(self) -> None:

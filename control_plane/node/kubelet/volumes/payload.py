@@ -5,8 +5,6 @@ It does no I/O: the caller supplies tokens, trust bundles and certificates.
 Source: kubernetes pkg/volume/{configmap,secret,downwardapi,projected}.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections.abc import Callable, Mapping
@@ -28,8 +26,8 @@ class VolumeError(Exception):
     operation = "MountVolume.SetUp"
 
 
-Lookup = Callable[[str, str], meta.Object | None]
-Payload = dict[str, File]
+type Lookup = Callable[[str, str], meta.Object | None]
+type Payload = dict[str, File]
 
 
 def config_map_payload(

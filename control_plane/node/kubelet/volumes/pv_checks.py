@@ -6,8 +6,6 @@ Source: kubernetes pkg/volume/util/operationexecutor/operation_generator.go,
 pkg/kubelet/volumemanager/populator/desired_state_of_world_populator.go.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

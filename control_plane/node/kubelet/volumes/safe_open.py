@@ -7,8 +7,6 @@ everything else is done through the descriptor.
 Source: open(2) (O_PATH), kubernetes pkg/volume/util/subpath/subpath_linux.go (doSafeOpen, doSafeMakeDir).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -7,8 +7,6 @@ Source: kubernetes pkg/volume/util/selinux.go, pkg/kubelet/volumemanager/cache/d
 github.com/opencontainers/selinux/go-selinux (GetEnabled, ContainerLabels, InitLabels).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

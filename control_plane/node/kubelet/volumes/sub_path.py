@@ -6,8 +6,6 @@ checked is what the runtime mounts.
 Source: kubernetes pkg/volume/util/subpath/subpath_linux.go, pkg/kubelet/kubelet_pods.go (makeMounts).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

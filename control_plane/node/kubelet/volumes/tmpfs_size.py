@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/emptydir/empty_dir.go (calculateEmptyDirMemorySize).
 """
 
-from __future__ import annotations
-
 from control_plane.api import quantity, v1
 from control_plane.node.kubelet import resource_conversion
 

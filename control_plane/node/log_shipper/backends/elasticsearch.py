@@ -3,8 +3,6 @@
 Source: Elasticsearch's REST API, ``POST /<index>/_bulk``; the Elastic Common Schema.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

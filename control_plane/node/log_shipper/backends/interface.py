@@ -1,7 +1,5 @@
 """The settings, interface and errors that all log backends share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

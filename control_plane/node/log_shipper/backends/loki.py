@@ -4,8 +4,6 @@ Source: Loki's HTTP API, ``POST /loki/api/v1/push``; label names are Prometheus'
 of Loki's pkg/validation and pkg/ingester.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import re

@@ -5,8 +5,6 @@ Syslog has no acknowledgements, so data counts as delivered once TCP has acknowl
 Source: RFC 5424 (messages), RFC 6587 section 3.4.1 and RFC 5425 (octet counting), tcp(7) (SIOCOUTQ).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

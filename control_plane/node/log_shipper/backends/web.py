@@ -1,7 +1,5 @@
 """The HTTP transport for log backends: compression, authentication and error classification."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

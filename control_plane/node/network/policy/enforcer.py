@@ -8,8 +8,6 @@ Once a policy is enforced, the pods that it selects are isolated from the moment
 reboot. Their allowed traffic follows shortly. A new policy blocks new connections but not established ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence

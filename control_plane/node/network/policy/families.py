@@ -1,7 +1,5 @@
 """The IP families in the policy table. IPv6 sets have the IPv4 names with a suffix."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

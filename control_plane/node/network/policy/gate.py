@@ -12,8 +12,6 @@ call the script then, so it holds no pod back once the original no longer names 
 Source: CNI specification 1.0.0 (delegated plugins, error codes).
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import glob

@@ -15,8 +15,6 @@ new pod is therefore isolated until its rules are installed.
 Source: kubernetes.io/docs/concepts/services-networking/network-policies (Pod lifecycle).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

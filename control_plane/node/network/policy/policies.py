@@ -7,8 +7,6 @@ policies. A named port is looked up with the destination address, so it resolves
 Source: networking.k8s.io/v1 NetworkPolicy; kubernetes.io/docs/concepts/services-networking/network-policies.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
@@ -97,7 +95,7 @@ class Policies(msgspec.Struct, frozen=True):
 
 
 #: A match expression with its IP family, or None if it applies to both.
-Match = tuple[Family | None, str]
+type Match = tuple[Family | None, str]
 _ANY: Final[list[Match]] = [(None, "")]
 #: A rule with more IP blocks than this matches them as one set.
 _MAX_INLINE_BLOCKS: Final = 8

@@ -7,8 +7,6 @@ Source: github.com/containernetworking/cni/libcni (api.go: cacheAdd); the argume
 runtimes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

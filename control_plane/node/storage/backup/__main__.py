@@ -1,7 +1,5 @@
 """Entry point of volume-backup, which performs one scheduled run or one request of the installer, as root."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

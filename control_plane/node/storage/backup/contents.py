@@ -1,7 +1,5 @@
 """Measures and hashes a volume's files, without following symlinks or opening special files."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Backs up volumes. A copy is of one moment or fails, unless its PVC asks for a live one."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

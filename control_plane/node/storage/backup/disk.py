@@ -5,8 +5,6 @@ replaced-VOLUME-TIME     a volume's earlier files, which only the administrator 
 paused-VOLUME            a clone, while it is backed up
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -10,8 +10,6 @@ If the changed files do not fit on the disk, restic reads them from the volume w
 Either way the result is an ordinary snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

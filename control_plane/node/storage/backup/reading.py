@@ -1,7 +1,5 @@
 """Lets restic read a directory into a volume's repository."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

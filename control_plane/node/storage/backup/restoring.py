@@ -4,8 +4,6 @@ Only ``retire`` and a ``stage`` that replaces them delete a volume's files.
 Functions raise VolumeError and OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """The client of one volume-store."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

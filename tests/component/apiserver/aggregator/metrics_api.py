@@ -4,8 +4,6 @@ It trusts only front proxies with a certificate from the given CA, and reads the
 ``metrics_api.py certificate key proxy-ca`` prints its port. ``GET /~seen`` needs no certificate.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import http.server

@@ -1,7 +1,5 @@
 """API aggregation, with an extension API server process behind a running API server."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Creates CRDs for tests and waits until they are served."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from typing import Any

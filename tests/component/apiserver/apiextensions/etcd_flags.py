@@ -1,7 +1,5 @@
 """Flags that point an API server at a test's etcd."""
 
-from __future__ import annotations
-
 from tests.component.conftest import Etcd
 
 

@@ -1,7 +1,5 @@
 """Custom resources with authorization, quotas, namespaces and kubectl apply."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

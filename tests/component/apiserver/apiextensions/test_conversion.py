@@ -1,7 +1,5 @@
 """Multiple versions of a custom resource, with and without a conversion webhook over TLS."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import http.server

@@ -1,7 +1,5 @@
 """CRDs and their custom resources on a running server, as a client sees them."""
 
-from __future__ import annotations
-
 import copy
 import json
 import time

@@ -1,7 +1,5 @@
 """With several worker processes, each one discovers CRDs independently."""
 
-from __future__ import annotations
-
 import time
 
 from tests.component.apiserver.apiextensions import crds

@@ -1,7 +1,5 @@
 """Audit logging on a running server: what is recorded for whom, the backends and the format."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import threading

@@ -1,7 +1,5 @@
 """An API server whose etcd stops responding and then recovers."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

@@ -1,7 +1,5 @@
 """A full datastore rejects writes with its own error, and accepts them again once space is free."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """HTTP/2 over real TLS, where the server pauses and resumes reading to share the event loop."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

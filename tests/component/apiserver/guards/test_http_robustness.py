@@ -1,7 +1,5 @@
 """Clients that are slow, broken or hostile, against a running server."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """API server shutdown as clients see it, SNI certificates, and requests from browsers."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -1,7 +1,5 @@
 """Observability of a running server: metrics, profiles, log level and identity."""
 
-from __future__ import annotations
-
 import gzip
 import socket
 

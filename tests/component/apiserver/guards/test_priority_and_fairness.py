@@ -1,7 +1,5 @@
 """API Priority and Fairness on a running server."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 import time

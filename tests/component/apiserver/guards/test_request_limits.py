@@ -1,7 +1,5 @@
 """Limits on requests, and objects that an earlier release stored beyond them, against a real server."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import sys

@@ -1,7 +1,5 @@
 """Requests that store nothing retain no server memory, however large they or the responses are."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

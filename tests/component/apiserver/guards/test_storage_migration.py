@@ -1,7 +1,5 @@
 """Storage version migration rewrites objects in the current format on request."""
 
-from __future__ import annotations
-
 import base64
 import time
 from pathlib import Path

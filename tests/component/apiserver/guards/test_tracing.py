@@ -1,7 +1,5 @@
 """Spans of a running server, as a collector receives them over OTLP."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Connections that do not finish their handshake, against the real acceptor."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Clients that read nothing hold a bounded amount of the API server's memory, and delay only themselves."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """A watch holds the seats of a list while it sends its initial events, but not for a client that stalls."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import time

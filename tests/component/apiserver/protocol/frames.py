@@ -1,7 +1,5 @@
 """Reads watch events in each of their encodings."""
 
-from __future__ import annotations
-
 import json
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers for running API servers on real etcd."""
 
-from __future__ import annotations
-
 from control_plane.apiserver.storage.etcd import EtcdBackend
 from tests.component.conftest import Etcd
 

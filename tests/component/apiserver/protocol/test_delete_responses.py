@@ -1,7 +1,5 @@
 """DELETE responses for all forms of DeleteOptions: 200 or 202, with a Status or the object."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 

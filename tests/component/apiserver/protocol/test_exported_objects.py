@@ -1,7 +1,5 @@
 """Creating and applying exported or tool-written objects gives the same responses as upstream."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

@@ -1,7 +1,5 @@
 """Field ownership of review requests, dropped fields and fields that the server writes itself."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.component.apiserver.running_server import RunningServer

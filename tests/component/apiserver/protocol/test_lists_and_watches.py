@@ -4,8 +4,6 @@ Source of the tables: kubernetes.io/docs/reference/using-api/api-concepts (resou
 KEP-3157.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json

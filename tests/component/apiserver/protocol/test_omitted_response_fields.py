@@ -1,7 +1,5 @@
 """Omitted and empty fields in responses, which clients tell apart, match upstream's responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """JSON, merge and strategic merge patches from clients get the same responses as upstream."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A running server responds to every malformed request, and never with an internal error."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client
@@ -138,7 +136,7 @@ class Prober:
     def probe(self, method: str, path: str, body: bytes = b"", **headers: str) -> int:
         try:
             status = self._request(method, path, body, headers)
-        except (http.client.RemoteDisconnected, ConnectionError, http.client.CannotSendRequest):
+        except http.client.RemoteDisconnected, ConnectionError, http.client.CannotSendRequest:
             self._connection.close()
             status = self._request(method, path, body, headers)
         # An apply that does not fit the schema, a binding without a target, a resourceVersion that is no

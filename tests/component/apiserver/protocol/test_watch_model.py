@@ -5,8 +5,6 @@ The model is built from the writers' responses and, if a response was lost, from
 must agree on each revision. It determines what each watcher must have seen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """``api``: registries on a real datastore (SQLite or etcd) with a frozen clock."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

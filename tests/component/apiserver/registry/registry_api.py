@@ -1,7 +1,5 @@
 """A set of registries over a real SQLite store, and a small driver that does what the endpoints do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """The repair loop corrects IPAddresses, and reports what it finds in Events."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import address_reassignment

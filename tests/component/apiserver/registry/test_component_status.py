@@ -1,7 +1,5 @@
 """``componentstatuses``: virtual objects built from the components' current responses."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

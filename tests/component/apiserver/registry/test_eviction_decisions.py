@@ -1,7 +1,5 @@
 """Which evictions a PodDisruptionBudget allows and pays for, and when a namespace goes."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

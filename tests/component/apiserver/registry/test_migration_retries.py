@@ -1,7 +1,5 @@
 """A storage version migration survives transient errors, and waits for an unknown resource."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """Objects that older releases stored with all empty values equal those stored today."""
 
-from __future__ import annotations
-
 import copy
 
 import msgspec

@@ -1,7 +1,5 @@
 """A request that stalls between its quota reservation and its write cannot exceed the quota."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Unusual requests to strategies and subresources."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -3,8 +3,6 @@
 Source: kubernetes test/e2e/network/dual_stack.go, pkg/registry/core/service/storage/storage_test.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import AsyncIterator
 from pathlib import Path

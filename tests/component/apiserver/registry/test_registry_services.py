@@ -1,7 +1,5 @@
 """Service cluster IPs and node ports are unique, and are released and repaired."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

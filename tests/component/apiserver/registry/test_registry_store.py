@@ -1,7 +1,5 @@
 """The generic registry over a real store: upstream's REST semantics."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Subresources and actions: binding, eviction, scale, namespace finalization, approval, reviews."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import scheme

@@ -1,7 +1,5 @@
 """Encryption configurations for an API server, and reads of what it stored in etcd."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ It encrypts with AES-GCM, using the key named in the JSON file STATE: ``{"curren
 The file is read on every call, so a test rotates the key by rewriting it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Fixtures for a store on each backend."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path

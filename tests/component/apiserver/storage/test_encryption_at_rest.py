@@ -1,7 +1,5 @@
 """Encryption at rest with a real API server and etcd. The tests decrypt the data independently."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

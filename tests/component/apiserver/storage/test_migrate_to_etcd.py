@@ -1,7 +1,5 @@
 """Migrating data from the embedded datastore to etcd."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import time

@@ -4,8 +4,6 @@
 ``KUBEFORGE_DATASET_SECRETS`` sets the scale of the Secrets separately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """The contract of ``Backend``, run against etcd and SQLite alike."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Reads, writes and watches when etcd members crash, hang or lose responses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

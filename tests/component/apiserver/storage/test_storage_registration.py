@@ -1,7 +1,5 @@
 """Resources that are registered, changed and removed while the store is running."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

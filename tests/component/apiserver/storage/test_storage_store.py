@@ -1,7 +1,5 @@
 """The contract of ``Store``, run over etcd and SQLite alike."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -19,7 +17,7 @@ from tests.component.apiserver.storage.stores import backend as backend
 from tests.component.apiserver.storage.stores import make_backend as make_backend
 from tests.component.apiserver.storage.stores import store as store
 
-Made = tuple[Backend, Store]
+type Made = tuple[Backend, Store]
 
 
 def pod(name: str, namespace: str = "default", **spec: Any) -> Object:

@@ -1,7 +1,5 @@
 """Requests for objects that cannot be read, or whose CRD is deleted meanwhile."""
 
-from __future__ import annotations
-
 import json
 import threading
 from concurrent import futures

@@ -2,8 +2,6 @@
 upstream's types in the default storage encoding (protobuf).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A webhook server process, and helpers that register its webhooks."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

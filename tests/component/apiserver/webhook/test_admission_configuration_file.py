@@ -1,7 +1,5 @@
 """An invalid ``--admission-control-config-file`` is reported in one line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

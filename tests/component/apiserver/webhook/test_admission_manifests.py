@@ -1,7 +1,5 @@
 """Webhooks and policies from files apply at once, are beyond the API's reach, and are reloaded."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The API server's guards for upstream's security advisories. docs/advisories.md names these tests."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

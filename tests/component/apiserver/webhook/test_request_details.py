@@ -1,7 +1,5 @@
 """Details of a webhook call that depend on the API request."""
 
-from __future__ import annotations
-
 from tests.component.apiserver.webhook.conftest import Hooks, config_map
 
 

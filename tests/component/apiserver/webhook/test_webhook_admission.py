@@ -1,7 +1,5 @@
 """Admission webhooks of a running server, called over TLS in a separate process."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The webhook client against scripted servers over real TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl
@@ -18,7 +16,7 @@ from control_plane.apiserver.webhook.error_messages import CallFailed
 from tests.component.apiserver.running_server import Authority, write_key
 from tests.support import certs
 
-Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter, int], Awaitable[None]]
+type Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter, int], Awaitable[None]]
 OK = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"a": "ok"}'
 
 
@@ -56,7 +54,7 @@ async def scripted_server(
         connections.append(len(connections))
         try:
             await script(reader, writer, connections[-1])
-        except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+        except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:
             pass
         finally:
             tasks.discard(task)

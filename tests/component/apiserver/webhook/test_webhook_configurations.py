@@ -1,7 +1,5 @@
 """Which webhook configurations a running server accepts, and how it evaluates match conditions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Mutating webhooks' changes have no field manager, and cannot corrupt existing managedFields."""
 
-from __future__ import annotations
-
 from tests.component.apiserver.running_server import Answer
 from tests.component.apiserver.webhook.conftest import Hooks, config_map
 

@@ -4,8 +4,6 @@
 them. Usage: ``webhook_server.py certificate key [client-ca]``. It prints its port.
 """
 
-from __future__ import annotations
-
 import base64
 import http.server
 import json

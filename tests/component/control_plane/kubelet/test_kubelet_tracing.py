@@ -1,7 +1,5 @@
 """Kubelet tracing, with a fake runtime built on the gRPC library's server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The kubelet's pods API for node agents, tested with the official gRPC and protobuf libraries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

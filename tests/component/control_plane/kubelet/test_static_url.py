@@ -1,7 +1,5 @@
 """Static pods from a URL, served from this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Fixtures for simulated Google Cloud and Azure accounts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An admin host that runs commands against a simulated AWS account."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any

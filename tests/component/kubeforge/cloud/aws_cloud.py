@@ -1,7 +1,5 @@
 """The simulated AWS as a `plugin.SimulatedCloud`: Pulumi's provider `aws` on top of `AwsUpdates`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -4,16 +4,14 @@ Inputs use Pulumi's camelCase. An unknown kind or input fails, so that no part o
 unnoticed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from tests.component.kubeforge.cloud import strict
 
-Inputs = dict[str, Any]
-Made = tuple[str, dict[str, Any]]
+type Inputs = dict[str, Any]
+type Made = tuple[str, dict[str, Any]]
 
 
 def _pop_tags(inputs: Inputs, key: str = "tags") -> list[dict[str, str]]:

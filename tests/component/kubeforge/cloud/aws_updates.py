@@ -1,7 +1,5 @@
 """Changes the resources of `AwsEngine` in place where Pulumi's provider does, and keeps DNS records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any
 

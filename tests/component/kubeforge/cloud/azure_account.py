@@ -4,8 +4,6 @@ to the controller tests' simulated Resource Manager, which uses Microsoft's mode
 A new role takes a while to propagate, and deleting a resource group deletes everything in it.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import enum
@@ -28,7 +26,7 @@ from tests.component.cloud_controller_manager.azure_world import (
     model_fields,
 )
 
-Properties = dict[str, Any]
+type Properties = dict[str, Any]
 SUBSCRIPTION = "/subscriptions/00000000-0000-0000-0000-000000000001"
 #: Kinds of resources, with the input that names them.
 _NAMED = {
@@ -177,7 +175,7 @@ class AzureAccount:
             return None
         try:
             self.world.request("GET", identity)
-        except (ApiRejection, IndexError):
+        except ApiRejection, IndexError:
             return None
         return last_outputs | self._outputs[identity]
 

@@ -1,7 +1,5 @@
 """A simulated AWS (a moto server process) that offers Debian's images, and Pulumi's own engine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

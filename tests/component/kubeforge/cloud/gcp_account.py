@@ -5,8 +5,6 @@ As in a new project, services are off until they are enabled, and a deleted role
 a resource is translated, and an unknown input is an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading
@@ -18,7 +16,7 @@ from kubeforge.config import cloud
 from tests.component.cloud_controller_manager.gcp_world import PROJECT, SimulatedGcp
 from tests.component.cloud_controller_manager.google_description import DiscoveryDocument
 
-Properties = dict[str, Any]
+type Properties = dict[str, Any]
 _IAM, _DNS = DiscoveryDocument("iam.v1"), DiscoveryDocument("dns.v1")
 _ACCOUNT = re.compile(r"[a-z]([-a-z0-9]{4,28}[a-z0-9])")
 _ROLE = re.compile(r"[a-zA-Z0-9_.]{3,64}")

@@ -9,8 +9,6 @@ The engine, not this module, keeps the state, orders the steps, and calls severa
 only answers for one resource at a time; see `SimulatedCloud` for what it must know.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -23,7 +21,7 @@ from pulumi.runtime.proto import plugin_pb2, provider_pb2, provider_pb2_grpc
 
 UNKNOWN = "04da6b54-80e4-46f7-96ec-b56ff0331ba9"
 """Stands in a preview's inputs for every value that only a resource not yet made will give."""
-Properties = dict[str, Any]
+type Properties = dict[str, Any]
 
 
 class CloudRejection(Exception):
@@ -63,7 +61,7 @@ class SimulatedCloud(Protocol):
         """Run a provider function such as `aws:ec2/getAmi:getAmi`."""
 
 
-Hook = Callable[[str, str, str], None]
+type Hook = Callable[[str, str, str], None]
 
 
 class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]

@@ -2,8 +2,6 @@
 enums, ranges, and character sets that only the documentation lists.
 """
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterator

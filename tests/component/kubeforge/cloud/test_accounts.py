@@ -2,8 +2,6 @@
 tests cover the usual ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections.abc import Callable, Mapping
@@ -18,7 +16,7 @@ from kubeforge.pulumi.azure import power, stack
 from tests.component.kubeforge.cloud import azure_account, gcp_account, plugin
 from tests.unit.kubeforge.pulumi import graph
 
-Properties = dict[str, Any]
+type Properties = dict[str, Any]
 POOLS = (
     cloud.NodePool(name="arm", count=1, architecture="aarch64"),
     cloud.NodePool(name="cheap", count=1, spot=True),

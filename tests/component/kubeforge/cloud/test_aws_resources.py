@@ -1,7 +1,5 @@
 """`AwsCluster` on a simulated AWS: what its API shows after creation and after deletion."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

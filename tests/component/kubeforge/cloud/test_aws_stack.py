@@ -2,8 +2,6 @@
 down. An engine run takes seconds, so tests share what they create.
 """
 
-from __future__ import annotations
-
 import datetime
 import stat
 import sys

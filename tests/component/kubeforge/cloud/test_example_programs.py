@@ -2,8 +2,6 @@
 It runs inside the test, because the engine's Python language host is a separate program.
 """
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

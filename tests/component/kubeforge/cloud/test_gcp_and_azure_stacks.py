@@ -1,7 +1,5 @@
 """Google Cloud and Azure stacks, created by the real Pulumi engine in simulated accounts."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

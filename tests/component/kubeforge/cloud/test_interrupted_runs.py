@@ -1,7 +1,5 @@
 """`kubeforge up` in each cloud, on its own terminal, resumes after every kind of interruption."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Serves the resource, custom and external metrics APIs behind APIServices, with what each case scripts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

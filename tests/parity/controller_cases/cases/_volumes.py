@@ -1,7 +1,5 @@
 """Creates the PV ``pv`` and the PVC ``pvc`` of a case."""
 
-from __future__ import annotations
-
 PV, PVC = "PersistentVolume", "PersistentVolumeClaim"
 NFS = {"nfs": {"server": "nfs.example.com", "path": "/"}}
 USES_PVC = [{"name": "data", "persistentVolumeClaim": {"claimName": "pvc"}}]

@@ -1,7 +1,5 @@
 """Builds workloads, and acts on their pods like a kubelet."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from control_plane.api.meta import format_time, is_deleting, name_of

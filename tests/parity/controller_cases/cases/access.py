@@ -1,7 +1,5 @@
 """ServiceAccounts, their token Secrets, and the root CA's ConfigMap."""
 
-from __future__ import annotations
-
 import base64
 
 import jwt

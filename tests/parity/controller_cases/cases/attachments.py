@@ -1,7 +1,5 @@
 """Attaching and detaching CSI volumes when the attacher or a node fails."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 

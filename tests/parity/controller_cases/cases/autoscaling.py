@@ -1,7 +1,5 @@
 """HorizontalPodAutoscalers. No controller creates pods, so each case scripts its pods and their metrics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from control_plane.api.meta import get_condition

@@ -1,7 +1,5 @@
 """Approval and signing of CSRs, bootstrap tokens, and the trust bundle of the API server."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import ipaddress

@@ -1,7 +1,5 @@
 """Garbage collection with unusual owner references, and the deletion of namespaces."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import GroupVersionResource
 from tests.parity.controller_cases.case import owner_reference
 from tests.parity.controller_cases.suite import Suite

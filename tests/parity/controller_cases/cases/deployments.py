@@ -1,7 +1,5 @@
 """Deployments. No ReplicaSet controller runs, so each case writes the statuses, and can let them lag."""
 
-from __future__ import annotations
-
 import re
 
 from control_plane.api.meta import annotations_of, controller_of, name_of

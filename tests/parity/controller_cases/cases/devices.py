@@ -1,7 +1,5 @@
 """ResourceClaims and device taints. Upstream's controllers need API versions that only its server has."""
 
-from __future__ import annotations
-
 import copy
 
 from tests.parity.controller_cases.case import field, owner_reference

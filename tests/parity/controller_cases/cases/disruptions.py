@@ -1,7 +1,5 @@
 """PodDisruptionBudgets, stale DisruptionTarget conditions, and the garbage collection of pods."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import get_condition
 from tests.parity.controller_cases.case import owner_reference
 from tests.parity.controller_cases.cases import _workloads as workloads

@@ -1,7 +1,5 @@
 """Jobs, CronJobs and the deletion of finished Jobs."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

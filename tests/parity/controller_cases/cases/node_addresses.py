@@ -1,7 +1,5 @@
 """The allocation of pod CIDRs, and the life cycle of ServiceCIDRs."""
 
-from __future__ import annotations
-
 from tests.parity.controller_cases.suite import Suite
 
 SUITE = Suite(

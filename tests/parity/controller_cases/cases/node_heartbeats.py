@@ -1,7 +1,5 @@
 """Nodes that stop reporting. Only final states are compared, because any node can miss a heartbeat."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

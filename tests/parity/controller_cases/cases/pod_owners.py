@@ -1,7 +1,5 @@
 """ReplicaSets, ReplicationControllers, StatefulSets and DaemonSets."""
 
-from __future__ import annotations
-
 import re
 
 from control_plane.api.meta import controller_of, is_deleting, labels_of, name_of, uid_of

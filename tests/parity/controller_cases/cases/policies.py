@@ -3,8 +3,6 @@
 Our API server aggregates ClusterRoles too, so each side uses its own server.
 """
 
-from __future__ import annotations
-
 import copy
 
 from tests.parity.controller_cases.case import field

@@ -1,7 +1,5 @@
 """ResourceQuota usage and admission. Our API server counts the usage, so each side uses its own server."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import GroupVersionResource
 from tests.parity.controller_cases.case import owner_reference
 from tests.parity.controller_cases.suite import Suite

@@ -1,7 +1,5 @@
 """Rollouts in small steps. Each implementation picks other pods, so these compare the promises they keep."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import is_condition_true, is_deleting, name_of
 from tests.parity.controller_cases.cases import _workloads as workloads
 from tests.parity.controller_cases.cases._workloads import image_of, running, template

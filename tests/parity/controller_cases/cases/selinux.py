@@ -1,7 +1,5 @@
 """Warnings about pods that use one volume with different SELinux labels."""
 
-from __future__ import annotations
-
 from tests.parity.controller_cases.cases._volumes import (
     NFS,
     PVC,

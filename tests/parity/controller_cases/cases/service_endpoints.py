@@ -1,7 +1,5 @@
 """Endpoints and EndpointSlices at their limits, with topology hints, and with unusual addresses."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.parity.controller_cases.case import field

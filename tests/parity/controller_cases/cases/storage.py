@@ -1,7 +1,5 @@
 """Binding, reclaiming, expansion and protection of volumes."""
 
-from __future__ import annotations
-
 import copy
 
 from tests.parity.controller_cases.case import field

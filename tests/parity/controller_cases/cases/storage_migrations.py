@@ -1,7 +1,5 @@
 """StorageVersionMigrations. Our API server runs them itself, so each side uses its own server."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import GroupVersionResource
 from tests.parity.controller_cases.suite import Suite
 

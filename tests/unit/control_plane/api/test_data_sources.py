@@ -1,7 +1,5 @@
 """Which data sources a PVC can use, with upstream's rules and messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 See tests/support/fuzzing.py for how many examples are tested.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import string

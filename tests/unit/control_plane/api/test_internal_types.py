@@ -1,7 +1,5 @@
 """How upstream's messages print its internal types. The expected values are upstream's output."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

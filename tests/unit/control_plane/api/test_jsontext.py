@@ -1,7 +1,5 @@
 """JSON syntax errors have the same messages as in Go's decoder."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The limits on request bodies, and the work that grows with a client's input."""
 
-from __future__ import annotations
-
 import gc
 import json
 import random

@@ -1,7 +1,5 @@
 """Which nodes match a pod's node affinity."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

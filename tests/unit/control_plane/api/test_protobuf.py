@@ -1,7 +1,5 @@
 """Kubernetes protobuf bodies, written by hand so that the field numbers are checked independently."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import codec, protobuf, protobuf_decoder, protobuf_encoder, schema

@@ -1,7 +1,5 @@
 """The native encoder gives the bytes of the Python encoder, which takes over whenever it cannot."""
 
-from __future__ import annotations
-
 import base64
 import inspect
 import itertools

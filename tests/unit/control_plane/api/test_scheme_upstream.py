@@ -3,8 +3,6 @@
 Source: kubernetes/kubernetes api/discovery/*.json (released versions only).
 """
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import scheme

@@ -1,7 +1,5 @@
 """Times that look canonical are still checked."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import schema, typecheck

@@ -1,7 +1,5 @@
 """Which tolerations tolerate which taints."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

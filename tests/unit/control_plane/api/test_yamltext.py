@@ -1,7 +1,5 @@
 """YAML as upstream's library reads it; the expected values are that library's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

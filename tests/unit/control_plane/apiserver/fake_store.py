@@ -1,7 +1,5 @@
 """A Store in memory for tests of its in-process consumers, without a backend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Error messages can contain a user's text, so nothing may be decided by searching them."""
 
-from __future__ import annotations
-
 from control_plane.api import errors
 from control_plane.apiserver.endpoints import write
 from tests.unit.control_plane.apiserver.registry.good_objects import strategy_of, valid_object

@@ -1,7 +1,5 @@
 """Heavy work runs off the event loop, and users cannot starve each other."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

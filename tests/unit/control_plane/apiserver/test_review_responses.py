@@ -1,7 +1,5 @@
 """A webhook's response that is malformed allows nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

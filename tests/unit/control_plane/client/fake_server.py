@@ -1,7 +1,5 @@
 """An API server of dicts with resource versions and optimistic locking, for tests of clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A controller shares the event loop, however long its queue is."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.client import controller

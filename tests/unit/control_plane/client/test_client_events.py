@@ -1,7 +1,5 @@
 """Events are counted when identical, aggregated when similar and rate-limited when frequent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

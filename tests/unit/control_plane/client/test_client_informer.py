@@ -1,7 +1,5 @@
 """Informers: the local copy follows the server, whatever happens to the watch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

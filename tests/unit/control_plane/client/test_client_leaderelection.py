@@ -1,7 +1,5 @@
 """Leader election: one leader at a time, fast handover on a clean stop, safe handover otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

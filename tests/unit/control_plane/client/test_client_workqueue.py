@@ -1,7 +1,5 @@
 """The work queue deduplicates keys, never processes one concurrently, and retries failures later."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The caches of Gateway API kinds follow their CRDs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

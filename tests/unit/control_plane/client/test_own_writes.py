@@ -1,7 +1,5 @@
 """When a sync that waits for the controller's own writes may run again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import cast

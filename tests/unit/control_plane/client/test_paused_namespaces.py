@@ -1,7 +1,5 @@
 """What informers keep of a namespace that is paused because it exhausted the service's memory."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

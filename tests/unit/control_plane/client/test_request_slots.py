@@ -1,7 +1,5 @@
 """Slow requests give up their slot."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.client.request_slots import release_if_slow

@@ -1,7 +1,5 @@
 """Nodes whose machines do not belong to the cloud."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.cloud_controller_manager import interface

@@ -1,7 +1,5 @@
 """The notifications that a service sends to systemd during startup."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

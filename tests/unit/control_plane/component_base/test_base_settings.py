@@ -1,7 +1,5 @@
 """Flags, durations, configuration files and logs are strict about common mistakes."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Running system commands."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """The process name by which other programs find a service."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

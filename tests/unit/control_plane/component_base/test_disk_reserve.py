@@ -1,7 +1,5 @@
 """Copies leave more of a disk free than the kubelet asks for."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The event loop monitor, with a clock that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """The metrics that services export."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

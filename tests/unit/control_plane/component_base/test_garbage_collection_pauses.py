@@ -4,8 +4,6 @@ Each scenario runs in a new process, because freezing affects the whole interpre
 one microsecond for each object that it examines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import functools

@@ -1,7 +1,5 @@
 """Connections within one process."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.component_base import pipe

@@ -1,7 +1,5 @@
 """Leader-elected processes, and what /healthz reports for them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Only a namespace whose own objects fill a service's memory is blamed."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

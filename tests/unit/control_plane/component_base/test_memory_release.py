@@ -1,7 +1,5 @@
 """A service clears its caches once after a burst, and leaves them alone while it is busy or steady."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """``null`` in a configuration file means the same as leaving the field out."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The health and metrics port, as configured by its flags."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

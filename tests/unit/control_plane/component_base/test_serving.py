@@ -1,7 +1,5 @@
 """How components serve their ports."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.component_base import ciphers, flags, serving

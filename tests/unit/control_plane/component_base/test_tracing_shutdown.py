@@ -1,7 +1,5 @@
 """A service stops although its collector does not respond."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """``/statusz`` and ``/flagz`` return text by default, and structured objects on request."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

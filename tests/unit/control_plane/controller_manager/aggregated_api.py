@@ -1,7 +1,5 @@
 """A test cluster that also has an aggregated API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Builds Deployments, DaemonSets and StatefulSets, and the objects that they own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """A garbage collector with a fake API server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.errors import not_found

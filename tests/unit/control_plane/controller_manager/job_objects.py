@@ -1,7 +1,5 @@
 """Builds Jobs, CronJobs and their pods."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A controller's view of the pods that it owns."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from control_plane.api.meta import GroupVersionKind, Object

@@ -1,7 +1,5 @@
 """Builds CertificateSigningRequests."""
 
-from __future__ import annotations
-
 from cryptography import x509
 
 from control_plane.api.meta import Object

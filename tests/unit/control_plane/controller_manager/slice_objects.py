@@ -1,7 +1,5 @@
 """Builds endpoints and EndpointSlices, and summarizes plans for them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Stores devices, taint rules and the pods that use them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object, format_time

@@ -1,7 +1,5 @@
 """Invalid owner references, failed deletions and devices that others manage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

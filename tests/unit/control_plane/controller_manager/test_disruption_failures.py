@@ -1,7 +1,5 @@
 """The disruption controller errs on the safe side when it cannot read, or its cache is stale."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.errors import conflict

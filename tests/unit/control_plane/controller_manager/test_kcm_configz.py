@@ -1,7 +1,5 @@
 """What /configz reports for the controller manager."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.controller_manager import configz, options

@@ -1,7 +1,5 @@
 """Controllers do work in proportion to a change, and reach the same result as after a restart."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

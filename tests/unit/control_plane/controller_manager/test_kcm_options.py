@@ -1,7 +1,5 @@
 """Which command-line flags are accepted, and which are rejected by name."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.component_base.flags import UsageError

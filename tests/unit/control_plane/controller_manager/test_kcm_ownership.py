@@ -1,7 +1,5 @@
 """From objects to their owners and back: lookup by reference, adoption and release."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

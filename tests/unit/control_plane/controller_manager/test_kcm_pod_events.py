@@ -1,7 +1,5 @@
 """Which owners are notified of a pod event."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import Object, ObjectKey, name_of

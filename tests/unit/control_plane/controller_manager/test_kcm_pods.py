@@ -1,7 +1,5 @@
 """What controllers of pods share: the order of deletion, batches, expectations, adoption, back-off."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """PDBs, roles, tokens, volumes and certificates: controller decisions without a cluster."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

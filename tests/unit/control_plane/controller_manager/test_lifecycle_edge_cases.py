@@ -1,7 +1,5 @@
 """Secondary status fields, Events and triggers of the disruption, HPA and cleanup controllers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

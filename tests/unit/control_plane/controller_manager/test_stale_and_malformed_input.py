@@ -1,7 +1,5 @@
 """Controllers that meet malformed values, stale caches and objects that others have edited."""
 
-from __future__ import annotations
-
 import base64
 from datetime import timedelta
 

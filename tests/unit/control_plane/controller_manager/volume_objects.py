@@ -1,7 +1,5 @@
 """Builds PVCs, and test clusters that hold them."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import EVENTS
 from tests.unit.control_plane.controller_manager.world import World
 

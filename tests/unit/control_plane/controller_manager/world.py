@@ -3,8 +3,6 @@
 Deleted pods stay terminating until the test removes them, as does any object with a finalizer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

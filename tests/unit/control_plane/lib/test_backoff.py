@@ -1,7 +1,5 @@
 """Tests the shared exponential backoff."""
 
-from __future__ import annotations
-
 import itertools
 
 from control_plane.lib.backoff import Backoff, exponential_delay, exponential_delays

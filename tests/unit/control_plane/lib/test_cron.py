@@ -1,7 +1,5 @@
 """Validation, the CronJob controller and backup schedules agree on what a cron schedule is."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """The guard with which `kubeforge dev` keeps from dialing simulated addresses cannot be bypassed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

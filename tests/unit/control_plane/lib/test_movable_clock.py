@@ -1,7 +1,5 @@
 """A real-time clock that can be moved forward."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A failure in one task does not affect the others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

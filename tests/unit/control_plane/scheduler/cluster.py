@@ -1,7 +1,5 @@
 """The real scheduler with a fake clock and an in-memory API server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A scripted scheduler extender."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import ssl
@@ -14,7 +12,7 @@ from control_plane.lib.http import server as http
 from control_plane.scheduler.extenders import ExtenderConfig
 from tests.unit.control_plane.scheduler.cluster import Cluster
 
-Answer = Callable[[str, Any], Any]
+type Answer = Callable[[str, Any], Any]
 
 
 @contextlib.asynccontextmanager

@@ -1,7 +1,5 @@
 """Adds members to pod groups, and reads the result."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object, get_condition

@@ -1,7 +1,5 @@
 """Moves pods through the scheduling queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.scheduler.pod_info import PodInfo, parse

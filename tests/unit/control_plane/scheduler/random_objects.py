@@ -1,12 +1,10 @@
 """Generates random nodes and pods."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 
 ZONE, HOST = "zone", "kubernetes.io/hostname"
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 
 def make_node(rng: random.Random, number: int) -> Object:

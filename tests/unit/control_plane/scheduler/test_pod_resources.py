@@ -1,7 +1,5 @@
 """/metrics/resources reports what pods request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.component_base import metrics

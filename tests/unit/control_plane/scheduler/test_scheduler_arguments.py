@@ -1,7 +1,5 @@
 """The effect of plugin arguments, compared with a simple implementation of upstream's formulas."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Pods that wait for their volumes, bindings that fail, and what rejected pods report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

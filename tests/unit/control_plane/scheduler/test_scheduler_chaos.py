@@ -1,7 +1,5 @@
 """The scheduler's accounting ends up correct despite node and pod churn and random API errors."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """KubeSchedulerConfiguration and flags."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What /configz reports for the scheduler."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Corner cases of the scheduler's plugins and queue."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Custom scheduler plugins: their inputs, their decisions, and isolation of their failures."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.metadata
 import sys

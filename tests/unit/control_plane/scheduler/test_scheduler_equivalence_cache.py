@@ -1,7 +1,5 @@
 """The fast path makes the same decisions as the full one, whatever happened in between."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

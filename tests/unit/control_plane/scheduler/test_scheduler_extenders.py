@@ -1,7 +1,5 @@
 """Scheduler extenders: an external web server takes part in scheduling decisions."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

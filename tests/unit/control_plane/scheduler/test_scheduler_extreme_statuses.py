@@ -1,7 +1,5 @@
 """What one kubelet or one pod reports does not decide the cost of scheduling for the others."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

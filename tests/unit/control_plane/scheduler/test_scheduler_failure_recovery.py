@@ -1,7 +1,5 @@
 """How the scheduler handles rejected requests, deleted nodes and pods, and failed plans."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """PodGroups: at least ``minCount`` of their pods get nodes, or none does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which pods would be preempted."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The scheduling queue: order, back-off, and what wakes a waiting pod."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Pods and gangs that change, or whose writes fail, during a scheduling attempt."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Huge quantities, and changes that only extenders or a pending binding notice."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.resources import NODES, PODS, STATEFUL_SETS

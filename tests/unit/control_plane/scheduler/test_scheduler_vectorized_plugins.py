@@ -1,7 +1,5 @@
 """Compares the vectorized filters and scores with a simple implementation of upstream's rules."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Which nodes are feasible for a pod's volumes, and what its unbound PVCs get there."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

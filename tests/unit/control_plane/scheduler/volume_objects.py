@@ -1,10 +1,8 @@
 """Builds PVCs and PersistentVolumes."""
 
-from __future__ import annotations
-
 from typing import Any
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 ZONE = "topology.kubernetes.io/zone"
 CLASS: Object = {
     "metadata": {"name": "sc"},

@@ -1,7 +1,5 @@
 """Which NetworkPolicies block DNS by mistake if cluster DNS has no pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """An object's status shows whether it is ready, and a pod shows why it is not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Objects are converted to what the API expects, and their secrets are not displayed."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

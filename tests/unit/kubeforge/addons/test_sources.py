@@ -1,7 +1,5 @@
 """Add-ons are parsed as users write them, and every error is reported before anything changes."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds CAs, Nodes and datastore entries for tests of restores."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The errors for files that are not backups."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

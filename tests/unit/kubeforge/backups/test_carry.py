@@ -1,7 +1,5 @@
 """A restore takes what is wanted from the backup, and what exists from the data that it replaces."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """What a backup file contains, and what another cluster restores from it."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from pathlib import Path

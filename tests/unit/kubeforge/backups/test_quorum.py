@@ -1,7 +1,5 @@
 """What `status` reports about etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge import errors

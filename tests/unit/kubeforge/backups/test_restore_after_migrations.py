@@ -1,7 +1,5 @@
 """A backup from before a migration is adapted to the cluster, or rejected before anything changes."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a restore keeps, changes and drops, object by object."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

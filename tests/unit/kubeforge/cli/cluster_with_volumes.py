@@ -1,7 +1,5 @@
 """A cluster whose machines hold local volumes."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -1,7 +1,5 @@
 """The command line: one line, a hint and an exit code for each kind of error; progress as lines."""
 
-from __future__ import annotations
-
 import io
 import re
 import socket

@@ -3,8 +3,6 @@
 It gets a warning if the command still does its job, as in earlier releases, and is otherwise rejected.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`kubeforge init`: the layout that it writes, the comments in its templates, and the JSON schema."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

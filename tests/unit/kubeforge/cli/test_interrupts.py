@@ -1,7 +1,5 @@
 """Every way of terminating a run acts like Ctrl-C, so that children stop and files stay intact."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """What has to work on any admin host, and what must fail there before machines are created."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Which pods each kind of change disrupts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge import resources

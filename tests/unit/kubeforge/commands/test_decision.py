@@ -1,7 +1,5 @@
 """The plan is decided from values alone, and nothing is allowed without the user's consent."""
 
-from __future__ import annotations
-
 import datetime
 import io
 

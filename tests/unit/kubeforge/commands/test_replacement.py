@@ -2,8 +2,6 @@
 only pretends to create and delete machines.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

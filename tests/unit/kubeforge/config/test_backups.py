@@ -1,7 +1,5 @@
 """Backup schedules in cron and systemd syntax."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

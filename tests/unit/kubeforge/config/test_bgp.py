@@ -1,7 +1,5 @@
 """`network.bgp`: its validation errors, and the configuration that each machine gets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

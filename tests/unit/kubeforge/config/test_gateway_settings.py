@@ -1,7 +1,5 @@
 """The settings for proxies in front of the gateway are checked before they reach HAProxy."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.component_base.flags import UsageError

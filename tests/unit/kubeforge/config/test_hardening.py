@@ -1,7 +1,5 @@
 """Every cluster is hardened unless its inventory says otherwise, whichever release created it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.config import hardening, schema

@@ -1,7 +1,5 @@
 """Kubelet settings per machine and pool: what is applied, and what is rejected with which error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

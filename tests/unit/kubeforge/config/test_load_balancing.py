@@ -1,7 +1,5 @@
 """`metal_load_balancer`: its validation errors, and what a cluster has with and without it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

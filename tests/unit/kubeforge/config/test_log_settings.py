@@ -1,7 +1,5 @@
 """Log destinations are validated before anything is changed."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

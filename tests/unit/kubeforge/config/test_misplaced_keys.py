@@ -1,7 +1,5 @@
 """A key in the wrong place is told where it belongs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.config import decode, kubelets, schema

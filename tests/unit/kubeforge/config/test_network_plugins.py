@@ -1,7 +1,5 @@
 """Third-party network plugins: which add-on is used, its configuration, and what is rejected."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

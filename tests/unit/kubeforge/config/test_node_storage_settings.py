@@ -1,7 +1,5 @@
 """Node-local volumes: where they are enabled, and in which directories."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The table of cloud providers, and the tags and images that each accepts."""
 
-from __future__ import annotations
-
 import importlib.util
 import tomllib
 import typing

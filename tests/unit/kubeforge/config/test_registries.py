@@ -1,7 +1,5 @@
 """Which hosts containerd pulls images from, and what is rejected before anything is changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.config import registries

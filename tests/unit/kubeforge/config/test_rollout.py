@@ -1,7 +1,5 @@
 """Which cloud machines a settings change keeps, adds or removes, and what a running cluster rejects."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

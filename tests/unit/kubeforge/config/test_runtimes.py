@@ -1,7 +1,5 @@
 """Additional container runtimes: settings → containerd's configuration and RuntimeClasses."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An inventory's scheduler plugins become one archive, or one clear error line."""
 
-from __future__ import annotations
-
 import zipfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `tracing` setting."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Converge: Ansible's inventory, failures as reported to the user, and the plan from check mode."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

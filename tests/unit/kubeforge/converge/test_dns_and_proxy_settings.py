@@ -1,7 +1,5 @@
 """The settings `dns` and `http_proxy`: their validation, objects and variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

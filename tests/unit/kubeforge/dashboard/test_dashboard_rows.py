@@ -1,7 +1,5 @@
 """What the dashboard shows for the cluster's objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The small distribution requires version ranges around the tested dependency versions."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each feature names its checks, and only what is the cluster's own failure stops `up`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What counts as a working node, before pods are tested."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Builds image archives: Docker's with a directory per layer, and OCI's for two architectures."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

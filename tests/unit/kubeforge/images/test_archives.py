@@ -1,7 +1,5 @@
 """Archives as docker, podman and others write them."""
 
-from __future__ import annotations
-
 import gzip
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Which images are sent to a node, and which go into an archive of the cluster's images."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """Files are streamed to and from a machine over SSH, without buffering in memory or waiting."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from pathlib import Path

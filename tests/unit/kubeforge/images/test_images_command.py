@@ -1,7 +1,5 @@
 """`kubeforge images` as its user sees it, with a machine whose containerd is a script."""
 
-from __future__ import annotations
-
 import subprocess
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The copies of pushed images: which node gets which, and what a failed or repeated push leaves."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finding the images that objects name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Cloud machines: planned from the settings, completed from stack outputs, and validated."""
 
-from __future__ import annotations
-
 import shlex
 import textwrap
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings that a service accepts although they harm the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What is read from the inventory, and what is rejected with which error line."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How machines are reached: jump hosts, passwords, sudo."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Files as users save them give the same result as a clean file, or an error that names the cause."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Inventories in the formats that users have are read as Ansible does, with no silent omissions."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sysconfig

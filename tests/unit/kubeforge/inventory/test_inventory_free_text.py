@@ -1,7 +1,5 @@
 """Free-text settings and host variables: invalid values are rejected without locking users out."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

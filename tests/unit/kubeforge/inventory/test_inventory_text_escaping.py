@@ -1,7 +1,5 @@
 """Text from the inventory stays text in the files that are written from it, or is rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Plain inventories are read without Ansible only if the result is the same as with it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Our mapping variables are merged key by key, in Ansible's order of precedence."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Flags that move a path or port which the cluster relies on are rejected, and importers omit them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The nodes' ports: those of cluster DNS and the gateway, those kept from Services, and their checks."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keys that are numbers stay numbers in the user's own variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Pools of local machines, and pool size changes since the inventory was written."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

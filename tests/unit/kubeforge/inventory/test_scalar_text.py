@@ -1,7 +1,5 @@
 """Where text is expected, a value keeps the text that the user typed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The cluster diagram is well-formed and shows every machine in the right place."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from xml.etree import ElementTree
 

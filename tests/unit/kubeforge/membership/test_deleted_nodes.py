@@ -1,7 +1,5 @@
 """`up` restarts the kubelet of a member whose Node was deleted. A script stands in for systemctl."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which machines are removed, in which order, and which removals the cluster would not survive."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which removals are planned, explained and refused, by `up` and by `watch`."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Which failed machines `watch` may restart or replace."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.watch import repair_policy

@@ -1,7 +1,5 @@
 """Inventories for tests of migrations."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

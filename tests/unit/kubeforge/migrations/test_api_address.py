@@ -1,7 +1,5 @@
 """What machines get in each step of a change of the API's address."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 

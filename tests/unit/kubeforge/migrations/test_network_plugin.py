@@ -1,7 +1,5 @@
 """Which inventories, addresses and refusals a change of the CNI plugin has."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which changes of the pod CIDR are migrations, and which ranges and variables they produce."""
 
-from __future__ import annotations
-
 import ipaddress
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """The order of steps, and how an interrupted migration continues or returns."""
 
-from __future__ import annotations
-
 import datetime
 import io
 

@@ -1,7 +1,5 @@
 """Add-on templates render, and differences become a merge patch."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which built-in objects are pruned, and in which order."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """The Gateway API CRDs as an API server accepts them, and what they reject."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`up` creates the snapshot CRDs if they are missing, and leaves third-party ones unchanged."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """The PKI stage: what is created, kept and renewed, and what never reaches a machine."""
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Key rotation runs in resumable steps, and both keys are valid until the new one is everywhere."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The facts of a machine that passes the preflight checks."""
 
-from __future__ import annotations
-
 from kubeforge.preflight import facts
 
 OUTPUT = """

@@ -1,7 +1,5 @@
 """When API servers begin to verify kubelets: at once in a new cluster, without an outage in an older one."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Preflight: facts from a script's output, and which checks fail."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

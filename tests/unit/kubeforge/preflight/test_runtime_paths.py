@@ -1,7 +1,5 @@
 """Preflight refuses a runtime whose program is missing on a node that the runtime selects."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Runs the AWS component on a mock engine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs a component under Pulumi's mocks and returns the graph of all resources that it requests."""
 
-from __future__ import annotations
-
 import asyncio
 import warnings
 from collections.abc import Callable, Mapping

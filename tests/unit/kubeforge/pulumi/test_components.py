@@ -1,7 +1,5 @@
 """Where Pulumi programs import the components from."""
 
-from __future__ import annotations
-
 import importlib
 
 import pytest

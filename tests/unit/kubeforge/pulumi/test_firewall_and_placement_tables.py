@@ -1,7 +1,5 @@
 """The port access and machine placement tables that all clouds share."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """What Pulumi must leave alone on running resources, and the bastion's boot script."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 
@@ -11,7 +9,7 @@ from pulumi.runtime import mocks
 from kubeforge.pulumi import bastion
 from tests.unit.kubeforge.pulumi import aws_graph, azure_graph, gcp_graph
 
-Ignored = dict[tuple[str, str], set[str]]
+type Ignored = dict[tuple[str, str], set[str]]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """`monitoring.enabled` opens the metrics ports between the nodes in a cloud."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`cloud.registries` lets nodes, and only nodes, pull from the listed registries."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """The lock that all administrators share, held by a real shell on a temporary file."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Callable, Iterator
@@ -14,7 +12,7 @@ from kubeforge.remote_state import lock
 
 _ANA = lock.Holder(who="ana@desk", since="2026-12-20 10:00 UTC", what="up", run="1")
 _BEN = lock.Holder(who="ben@ci", since="2026-12-20 10:01 UTC", what="down", run="2")
-AcquireLock = Callable[[lock.Holder], "subprocess.Popen[str]"]
+type AcquireLock = Callable[[lock.Holder], "subprocess.Popen[str]"]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The state stored on the control plane: an archive's contents, and which copy is newer."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Admin hosts share the machines' pinned host keys, and private SSH keys only if they are encrypted."""
 
-from __future__ import annotations
-
 import datetime
 
 import paramiko

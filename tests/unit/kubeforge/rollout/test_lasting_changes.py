@@ -1,7 +1,5 @@
 """A rollback is refused if it would bring back addresses or networks that the cluster has left."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

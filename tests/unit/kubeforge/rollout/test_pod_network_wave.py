@@ -1,7 +1,5 @@
 """Nodes that could not reach each other halfway through a change of the pod network change in one wave."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

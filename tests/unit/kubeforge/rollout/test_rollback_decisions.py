@@ -1,7 +1,5 @@
 """Which binaries a rollback returns to, and when it looks for data that older API servers would drop."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge import errors

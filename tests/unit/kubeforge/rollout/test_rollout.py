@@ -1,7 +1,5 @@
 """Rollouts: the order of machines, when a rollout stops, and what a rollback finds."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which waves a failed rollout reverts, and what its error says about each machine."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

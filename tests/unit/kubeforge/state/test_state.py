@@ -1,7 +1,5 @@
 """The state directory is private, is written atomically and allows one run at a time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

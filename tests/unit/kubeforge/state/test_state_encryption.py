@@ -1,7 +1,5 @@
 """Encrypted files can be decrypted only with the passphrase, also by Ansible's own tool."""
 
-from __future__ import annotations
-
 import subprocess
 import sysconfig
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The keys of backups stay readable with the passphrase that the administrator knows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

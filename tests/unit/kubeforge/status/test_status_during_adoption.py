@@ -1,7 +1,5 @@
 """`status` in a half-done adoption, over SSH to a machine whose systemd and process list are scripts."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `status` reports and recommends. The machines' and the API's responses are given."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A support bundle keeps only the values that are known to be safe."""
 
-from __future__ import annotations
-
 import datetime
 import tarfile
 import time

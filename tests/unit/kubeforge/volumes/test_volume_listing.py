@@ -1,7 +1,5 @@
 """What `kubeforge volumes list`, `status` and the dashboard say about each volume."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which node and which copy a volume gets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

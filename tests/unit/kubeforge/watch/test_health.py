@@ -1,7 +1,5 @@
 """What `kubeforge watch` does about machines that died, and what it leaves alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.watch import repair_policy

@@ -1,7 +1,5 @@
 """How `kubeforge watch` follows an inventory, waits after failures, and becomes a service."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The `kubeforge watch` loop observes, reports, acts and survives failures, in that order."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import shutil

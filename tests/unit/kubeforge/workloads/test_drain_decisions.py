@@ -1,7 +1,5 @@
 """Which pods a drain evicts and waits for, which errors stop it, and which Nodes are deleted."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

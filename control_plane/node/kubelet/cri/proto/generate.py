@@ -3,8 +3,6 @@
 Needs protoc, which ``make .cache/protoc/bin/protoc`` installs; the result is committed.
 """
 
-from __future__ import annotations
-
 import pathlib
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 """Regenerates the messages from the proto files:
 ``python -m control_plane.node.kubelet.devices.proto.generate``."""
 
-from __future__ import annotations
-
 import pathlib
 import sys
 

@@ -3,10 +3,8 @@
 Source: github.com/container-storage-interface/spec/spec.md, kubernetes pkg/volume/csi/csi_client.go.
 """
 
-from __future__ import annotations
-
 import time
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 from prometheus_client import Histogram
@@ -30,7 +28,6 @@ _UNCERTAIN_CODES: Final = frozenset(
     {Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, Code.ABORTED}
 )
 _INFEASIBLE_CODES: Final = frozenset({Code.INVALID_ARGUMENT, Code.OUT_OF_RANGE, Code.NOT_FOUND})
-_ResponseT = TypeVar("_ResponseT", bound=Message)
 
 
 class DriverError(Exception):
@@ -51,9 +48,9 @@ class DriverError(Exception):
         return self.code in _INFEASIBLE_CODES
 
 
-async def _unary_call(
-    channel: Channel, path: str, request: Message, response_type: type[_ResponseT], timeout: float
-) -> _ResponseT:
+async def _unary_call[ResponseT: Message](
+    channel: Channel, path: str, request: Message, response_type: type[ResponseT], timeout: float
+) -> ResponseT:
     try:
         return messages.decode(response_type, await channel.unary(path, request.SerializeToString(), timeout))
     except RpcError as error:
@@ -98,7 +95,9 @@ class Driver:
         """Clears the cached capabilities after a driver restart."""
         self._capabilities = None
 
-    async def _call(self, method: str, request: Message, response_type: type[_ResponseT]) -> _ResponseT:
+    async def _call[ResponseT: Message](
+        self, method: str, request: Message, response_type: type[ResponseT]
+    ) -> ResponseT:
         path, start_time, code = f"/csi.v1.Node/{method}", time.perf_counter(), Code.OK
         try:
             return await _unary_call(self._channel, path, request, response_type, TIMEOUT)

@@ -7,8 +7,6 @@ Source: kubernetes pkg/volume/csi/csi_attacher.go, pkg/volume/util/operationexec
 (GenerateVerifyControllerAttachedVolumeFunc).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -81,7 +79,7 @@ class Cluster:
         name = volume_names.attachment_name(source.driver, source.handle, self._node_name)
         try:
             attachment = await self._client.get(resources.VOLUME_ATTACHMENTS, name)
-        except (errors.StatusError, rest.Unavailable):
+        except errors.StatusError, rest.Unavailable:
             return False  # The pod keeps waiting, and the next timeout asks again.
         failure = (attachment.get("status") or {}).get("attachError") or {}
         return bool(failure.get("errorCode") == Code.RESOURCE_EXHAUSTED.value)

@@ -6,8 +6,6 @@ administrator for local volumes.
 Source: kubernetes pkg/volume/util/operationexecutor/node_expander.go, pkg/volume/util/resize_util.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -31,7 +29,7 @@ _RESIZE_CONDITION_TYPES: Final = frozenset(
 
 _NO_NODE_EXPANSION_ANNOTATION: Final = "volume.kubernetes.io/node-expansion-not-required"
 
-Record = Callable[[meta.Object, str, str, str], None]
+type Record = Callable[[meta.Object, str, str, str], None]
 """(object, event type, reason, message)"""
 
 

@@ -11,8 +11,6 @@ A state file is written before the driver is called, and removed after the drive
 Source: kubernetes pkg/volume/csi (csi_attacher.go, csi_block.go, csi_util.go).
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

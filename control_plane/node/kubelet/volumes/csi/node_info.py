@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/csi/nodeinfomanager/nodeinfomanager.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Final

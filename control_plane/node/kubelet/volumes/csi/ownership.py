@@ -5,8 +5,6 @@ second pod. That makes private files writable by the group, which programs such 
 at their next start. Here, the files of a volume that is in use are left alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Collection
@@ -16,7 +14,7 @@ from control_plane.node.kubelet import offloading
 from control_plane.node.kubelet.cri.state import PodRuntimeStatus
 from control_plane.node.kubelet.volumes import fs_group
 
-RuntimeStatus = Callable[[str], PodRuntimeStatus]
+type RuntimeStatus = Callable[[str], PodRuntimeStatus]
 """Returns the sandboxes and containers of the pod with a UID."""
 
 

@@ -1,7 +1,5 @@
 """The volume manager's interface to CSI. Failures become a VolumeError with the event message."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ Source: kubernetes pkg/kubelet/pluginmanager (plugin_watcher.go, reconciler.go, 
 pkg/volume/csi/csi_plugin.go (RegistrationHandler).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

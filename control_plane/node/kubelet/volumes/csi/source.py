@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/csi (csi_client.go, csi_mounter.go, csi_plugin.go).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any, Final

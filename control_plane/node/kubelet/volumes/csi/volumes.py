@@ -7,8 +7,6 @@ volume are serialized.
 Source: kubernetes pkg/kubelet/volumemanager (reconciler, reconstruct.go), pkg/volume/csi/csi_mounter.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

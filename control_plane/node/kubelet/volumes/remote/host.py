@@ -1,20 +1,17 @@
 """Checks for mount tools, and keeps unresponsive storage servers from blocking the kubelet."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 import shutil
 import threading
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from control_plane.component_base import subprocesses
 from control_plane.node.kubelet.volumes import file_systems, mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
-ResultT = TypeVar("ResultT")
 _PACKAGES: Final = {
     "mount.nfs": "nfs-common (Debian, Ubuntu) or nfs-utils (Fedora, RHEL)",
     "iscsiadm": "open-iscsi (Debian, Ubuntu) or iscsi-initiator-utils (Fedora, RHEL)",
@@ -40,7 +37,7 @@ class BlockingCalls:
         self._timeout_seconds = seconds
         self._pending_calls_by_path: dict[str, asyncio.Future[Any]] = {}
 
-    async def run_with_timeout(self, path: str, function: Callable[[], ResultT]) -> ResultT:
+    async def run_with_timeout[ResultT](self, path: str, function: Callable[[], ResultT]) -> ResultT:
         """Runs ``function`` with a timeout.
 
         Raises: VolumeError on a timeout, or if ``function`` raises VolumeError or OSError.

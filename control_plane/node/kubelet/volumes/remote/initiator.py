@@ -5,8 +5,6 @@ Passwords are written directly to open-iscsi's root-only records, because all us
 Source: kubernetes pkg/volume/iscsi/iscsi_util.go, open-iscsi's README and usr/idbm.c (records).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import glob

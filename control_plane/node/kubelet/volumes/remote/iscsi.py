@@ -11,8 +11,6 @@ that already existed are never closed.
 Source: kubernetes pkg/volume/iscsi.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fnmatch
@@ -38,7 +36,7 @@ from control_plane.node.kubelet.volumes.remote import host, initiator
 
 log = logging.getLogger(__name__)
 
-ChapLoader = Callable[[], Awaitable[initiator.ChapSettings]]
+type ChapLoader = Callable[[], Awaitable[initiator.ChapSettings]]
 """Fetches the CHAP credentials on demand.
 
 Raises: VolumeError.

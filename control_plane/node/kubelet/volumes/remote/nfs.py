@@ -3,8 +3,6 @@
 Source: kubernetes pkg/volume/nfs/nfs.go.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Final

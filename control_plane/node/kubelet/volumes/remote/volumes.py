@@ -1,7 +1,5 @@
 """The volume manager's interface to NFS and iSCSI volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -22,7 +20,7 @@ log = logging.getLogger(__name__)
 KINDS: Final = ("nfs", "iscsi")
 PLUGINS: Final = tuple(f"kubernetes.io/{kind}" for kind in KINDS)
 
-Secrets = Callable[[str, str], Awaitable[Mapping[str, str]]]
+type Secrets = Callable[[str, str], Awaitable[Mapping[str, str]]]
 """The data of a Secret, by namespace and name. Raises VolumeError."""
 
 

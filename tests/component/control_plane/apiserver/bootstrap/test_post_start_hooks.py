@@ -1,7 +1,5 @@
 """The post-start hooks over the real registries and the embedded store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

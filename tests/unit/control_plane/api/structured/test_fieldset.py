@@ -1,7 +1,5 @@
 """Sets of field paths obey set algebra."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

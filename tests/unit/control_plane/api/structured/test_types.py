@@ -3,8 +3,6 @@
 The expected values are the results of upstream's structured-merge-diff for the same inputs.
 """
 
-from __future__ import annotations
-
 import tracemalloc
 from typing import Any
 

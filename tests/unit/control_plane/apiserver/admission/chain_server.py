@@ -1,7 +1,5 @@
 """An admission chain on a fake store, and a helper that sends an object through it."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from control_plane.api.meta import GroupVersionKind

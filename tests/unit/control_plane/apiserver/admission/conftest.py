@@ -1,7 +1,5 @@
 """The server for these tests, with all default admission plugins and two more."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.control_plane.apiserver.admission.chain_server import Server

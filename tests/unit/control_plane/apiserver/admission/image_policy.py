@@ -1,7 +1,5 @@
 """An ImagePolicyWebhook plugin with a scripted backend."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """What admission does to pods, nodes, PVCs, roles and other objects."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

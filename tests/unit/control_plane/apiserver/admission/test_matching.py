@@ -1,7 +1,5 @@
 """Which requests match rules, selectors and policies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

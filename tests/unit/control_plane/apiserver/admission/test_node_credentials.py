@@ -1,7 +1,5 @@
 """A node gets only the credentials that its pods mount, and its mirror pods refer to no API objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

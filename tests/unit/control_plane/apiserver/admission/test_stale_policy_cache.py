@@ -1,7 +1,5 @@
 """A LimitRange or ResourceQuota applies even if another API server has only just stored it."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """Corners of the admission plugins that decide what a tenant or a node may do."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, cast
 

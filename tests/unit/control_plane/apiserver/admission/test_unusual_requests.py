@@ -1,7 +1,5 @@
 """Unusual requests to the built-in admission plugins."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from typing import Any

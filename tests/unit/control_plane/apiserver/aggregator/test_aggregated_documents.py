@@ -1,7 +1,5 @@
 """The order of API groups, and merging the documents of several servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

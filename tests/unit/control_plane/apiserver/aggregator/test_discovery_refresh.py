@@ -1,7 +1,5 @@
 """When and how the discovery data of an aggregated API server is fetched."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

@@ -1,14 +1,12 @@
 """Generates schemas and nearly valid objects from a seed. Arbitrary JSON would fail at the first field."""
 
-from __future__ import annotations
-
 import copy
 import random
 from typing import Any
 
 from control_plane.apiserver.apiextensions import schemas
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 
 _NAMES = ("a", "b", "c")
 #: Values that Python calls equal although JSON does not are the most likely to mislead a shortcut.

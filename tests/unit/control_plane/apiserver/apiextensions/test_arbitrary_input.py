@@ -1,7 +1,5 @@
 """Any JSON in a CRD or a custom resource results in success or a client error."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Any

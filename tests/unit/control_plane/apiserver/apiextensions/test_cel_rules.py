@@ -1,7 +1,5 @@
 """CEL validation rules in schemas: transition rules, ratcheting, messages and cost budgets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

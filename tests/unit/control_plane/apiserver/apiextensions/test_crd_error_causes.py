@@ -4,8 +4,6 @@ definitions.json has one valid CRD, changes to it by JSON pointer (null removes)
 that upstream's server returns.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path

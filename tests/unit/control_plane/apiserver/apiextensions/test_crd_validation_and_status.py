@@ -1,7 +1,5 @@
 """CRD validation and status."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ custom_resources.json has schemas, an object for each (and the old object for up
 warnings that upstream's server returns.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compiled schemas: pruning, defaulting, validation, unique lists."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The shortcuts for custom resources give the results of the plain code, for generated schemas and writes."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import copy
@@ -28,7 +26,7 @@ from control_plane.apiserver.apiextensions import (
 from control_plane.lib.cel import limits, program
 from tests.unit.control_plane.apiserver.apiextensions.generated_resources import Generator, Schema
 
-Write = tuple[Any, Any]
+type Write = tuple[Any, Any]
 
 
 def histories(count: int) -> Iterator[tuple[int, Schema, list[Write]]]:

@@ -1,7 +1,5 @@
 """An authenticator with its own CAs."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """CAs and certificate chains for tests of client certificates."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The keys and tokens of an OpenID Connect issuer."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

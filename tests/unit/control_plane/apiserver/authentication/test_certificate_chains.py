@@ -1,7 +1,5 @@
 """Client certificates that passed TLS: which chains are trusted, and that no forgery is."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import timedelta

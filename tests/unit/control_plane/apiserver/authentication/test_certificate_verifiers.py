@@ -1,7 +1,5 @@
 """Compares our path validation with ``cryptography``'s verifier on generated chains."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from datetime import timedelta

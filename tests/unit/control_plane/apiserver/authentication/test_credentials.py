@@ -1,7 +1,5 @@
 """Certificates, front proxy headers, bootstrap tokens, and their order."""
 
-from __future__ import annotations
-
 import base64
 from datetime import timedelta
 from pathlib import Path

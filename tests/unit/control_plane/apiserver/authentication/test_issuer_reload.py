@@ -1,7 +1,5 @@
 """Reloading of JWT issuers, and the metrics of their key sets."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

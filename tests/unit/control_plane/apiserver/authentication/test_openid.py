@@ -1,7 +1,5 @@
 """OIDC tokens without a network: algorithms, forgeries, validity times and claims."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

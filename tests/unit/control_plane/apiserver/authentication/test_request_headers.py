@@ -1,7 +1,5 @@
 """Front proxy authentication: header parsing, flag checks and the ConfigMap for extension API servers."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """ServiceAccount tokens are issued, verified, and invalidated along with their bound objects."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from pathlib import Path

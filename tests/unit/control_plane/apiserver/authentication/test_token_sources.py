@@ -1,7 +1,5 @@
 """Token caches, audiences and static token files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

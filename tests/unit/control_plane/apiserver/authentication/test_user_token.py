@@ -1,7 +1,5 @@
 """User tokens are signed on the admin host, and are valid as long as their record exists."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

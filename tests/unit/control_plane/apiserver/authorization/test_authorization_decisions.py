@@ -1,7 +1,5 @@
 """The branches of RBAC, escalation prevention, ABAC and the chain of authorizers."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

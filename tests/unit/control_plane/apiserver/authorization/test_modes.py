@@ -1,7 +1,5 @@
 """ABAC policies, webhook caching and failures, and incompatible flags."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The Node authorizer: a kubelet can access only the objects related to its own pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

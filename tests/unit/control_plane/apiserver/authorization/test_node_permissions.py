@@ -1,7 +1,5 @@
 """Every verb that a node may use on each resource, and how the node graph follows changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import node_storage

@@ -1,7 +1,5 @@
 """RBAC: who may do what, why and until when, and privilege escalation prevention."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """When watches get their bookmarks."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.apiserver.endpoints.watch import next_bookmark_time

@@ -1,7 +1,5 @@
 """What goes over the wire for an error."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

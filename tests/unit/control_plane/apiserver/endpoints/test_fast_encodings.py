@@ -1,7 +1,5 @@
 """The fast paths for protobuf, tables, YAML and gzip give the same results as the simple ones."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import random

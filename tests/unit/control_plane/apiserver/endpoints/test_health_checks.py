@@ -1,7 +1,5 @@
 """/livez checks during startup, and their metrics."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """Accept headers that real clients send, and the format that each gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """Custom resources' schemas in OpenAPI version 2."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

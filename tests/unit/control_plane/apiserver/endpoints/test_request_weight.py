@@ -1,7 +1,5 @@
 """The sizes of a request's body and of the stored object decide where its steps run."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

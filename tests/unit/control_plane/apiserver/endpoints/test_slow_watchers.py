@@ -1,7 +1,5 @@
 """A watcher that does not read is disconnected and counted, and does not slow down the others."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import weakref

@@ -1,7 +1,5 @@
 """A watch that waits for its user's budget of unsent output loses no event when the server stops."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Stages after authentication never see the caller's credentials."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Who may impersonate which users and groups, and in which mode."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 
@@ -24,7 +22,7 @@ AGENT = UserInfo(
 )
 ADMIN = UserInfo("admin")
 
-Question = tuple[str, str, str]
+type Question = tuple[str, str, str]
 
 
 class Permissions:

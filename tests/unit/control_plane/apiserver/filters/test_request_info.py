@@ -1,7 +1,5 @@
 """Parsing request lines into request attributes."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

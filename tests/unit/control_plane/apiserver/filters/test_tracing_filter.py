@@ -1,7 +1,5 @@
 """The configuration of tracing, and what happens where OpenTelemetry is not installed."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

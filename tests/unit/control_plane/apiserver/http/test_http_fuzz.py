@@ -1,7 +1,5 @@
 """For any bytes in any chunks, a connection responds, rejects or closes, and no exception escapes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """One valid object of every stored kind, by ``resource.group``, for tests to make invalid."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A valid pod for tests to make invalid, and a helper that sets a value at a path."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No object that fits the schema of its kind makes defaults, validation, warnings or printing fail."""
 
-from __future__ import annotations
-
 import copy
 import json
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Validation common to built-in kinds: names, finalizers, status and tolerated existing errors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Managed fields over sequences of writes: invariants of ownership, and what each write records."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from typing import Any

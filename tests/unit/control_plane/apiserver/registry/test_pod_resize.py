@@ -1,7 +1,5 @@
 """Pod resize: what may change, and what is accepted with a warning."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

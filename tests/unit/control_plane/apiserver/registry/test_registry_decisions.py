@@ -1,7 +1,5 @@
 """The pure decisions: what a deletion means, continue tokens, address bands, port bitmaps."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import json

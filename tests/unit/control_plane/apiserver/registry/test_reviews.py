@@ -1,7 +1,5 @@
 """What a TokenReview reports for a rejected token."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors

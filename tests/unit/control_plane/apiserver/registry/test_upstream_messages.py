@@ -1,7 +1,5 @@
 """Complete errors and warnings as upstream's server returned them: order, values and messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """HTTP/2 connections from the library ``h2``, and from misbehaving clients."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

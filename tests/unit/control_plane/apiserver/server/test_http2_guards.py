@@ -1,7 +1,5 @@
 """Protocol errors and floods on an HTTP/2 connection, sent as raw frames."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Misbehaving connections, with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

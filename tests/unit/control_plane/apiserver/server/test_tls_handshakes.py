@@ -1,7 +1,5 @@
 """Handshakes between our clients and the API server: key exchange, chains and session resumption."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

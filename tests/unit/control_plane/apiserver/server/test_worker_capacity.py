@@ -1,7 +1,5 @@
 """How many worker processes there are by default, and how they share the concurrency limits."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The metrics of several worker processes are merged into one document."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tempfile

@@ -1,7 +1,5 @@
 """The comparison of the watch cache with the datastore goes easy on the datastore."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

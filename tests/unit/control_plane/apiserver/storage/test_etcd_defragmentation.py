@@ -1,7 +1,5 @@
 """When a full etcd is defragmented. Version 3.3 is simulated: it does not report `dbSizeInUse`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.apiserver.storage import etcd_defragmentation

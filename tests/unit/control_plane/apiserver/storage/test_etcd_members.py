@@ -1,7 +1,5 @@
 """When a slow call makes the API server look for another etcd member."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from unittest.mock import AsyncMock, Mock

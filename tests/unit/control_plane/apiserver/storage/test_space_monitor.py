@@ -1,7 +1,5 @@
 """A full datastore gets maintenance, and readiness reports that it is full."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

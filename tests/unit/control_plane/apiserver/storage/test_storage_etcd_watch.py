@@ -1,7 +1,5 @@
 """An etcd watch whose member is abandoned at an awkward moment."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which backend the flags choose, and what choosing it costs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

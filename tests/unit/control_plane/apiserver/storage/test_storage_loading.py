@@ -1,7 +1,5 @@
 """Loading the watch cache from a backend that is slow, fails or loses events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence

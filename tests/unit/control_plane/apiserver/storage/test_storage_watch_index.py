@@ -1,7 +1,5 @@
 """A change wakes the watches that it concerns, and no others; a node's objects are found without a scan."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

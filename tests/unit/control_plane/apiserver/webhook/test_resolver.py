@@ -1,7 +1,5 @@
 """Resolving Services to addresses."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """Upstream's command lines: the handling of every flag is decided and stated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

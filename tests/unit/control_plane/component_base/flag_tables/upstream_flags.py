@@ -3,8 +3,6 @@
 Source: kubernetes/cmd/*/app/options, k8s.io/component-base.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

@@ -1,7 +1,5 @@
 """Unusual CertificateSigningRequests, token Secrets and CA bundles."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

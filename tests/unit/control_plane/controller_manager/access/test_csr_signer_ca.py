@@ -1,7 +1,5 @@
 """The CSR signer uses CAs that other tools have created, and follows changes of their files."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 

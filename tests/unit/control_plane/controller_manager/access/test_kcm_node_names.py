@@ -1,7 +1,5 @@
 """A kubelet gets a certificate for its own machine, whatever it writes into its Node."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Old PodCertificateRequests are deleted, and the API server's CA has one ClusterTrustBundle."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Unused auto-generated tokens are invalidated after one period, and deleted after another."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A node may renew the credentials of its own services (kube-proxy, kube-network, ...), no others."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography import x509
 

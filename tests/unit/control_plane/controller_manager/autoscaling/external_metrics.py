@@ -1,7 +1,5 @@
 """A HorizontalPodAutoscaler that scales on an external metric."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

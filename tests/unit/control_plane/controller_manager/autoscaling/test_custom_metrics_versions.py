@@ -1,7 +1,5 @@
 """The HPA uses the version of the custom metrics API that the adapter has registered."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The HPA controller: workloads without pods, and targets that others also write to."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import conflict

@@ -1,7 +1,5 @@
 """What an HPA reports when it cannot do its work, and the requests that it measures against."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

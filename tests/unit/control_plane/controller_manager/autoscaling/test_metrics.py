@@ -1,7 +1,5 @@
 """Anyone may serve metrics, so an unreadable response only counts as a missing metric."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replica counts from metrics. The cases are from upstream's replica_calculator_test.go, by topic."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

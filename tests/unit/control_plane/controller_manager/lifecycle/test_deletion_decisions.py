@@ -1,7 +1,5 @@
 """Which pods and Jobs the controllers delete, and which objects the garbage collector looks at again."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import meta

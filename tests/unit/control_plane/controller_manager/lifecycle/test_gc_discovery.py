@@ -1,7 +1,5 @@
 """Which custom resources the garbage collector watches, and how it edits their owner references."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from unittest.mock import AsyncMock, Mock

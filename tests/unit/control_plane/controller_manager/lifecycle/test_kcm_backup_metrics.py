@@ -1,7 +1,5 @@
 """The cluster's record of its backups as metrics."""
 
-from __future__ import annotations
-
 import datetime
 
 import msgspec

@@ -1,7 +1,5 @@
 """What the garbage collector does with an object, given what it knows of its owners."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

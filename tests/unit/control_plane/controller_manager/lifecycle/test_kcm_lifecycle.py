@@ -1,7 +1,5 @@
 """Termination of namespaces and pods whose API servers or nodes do not cooperate."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import get_condition, name_of
 from control_plane.api.resources import NAMESPACES, NODES, PODS
 from control_plane.controller_manager.lifecycle.namespace import NamespaceController

@@ -1,7 +1,5 @@
 """A PodGroup is kept until its last pod has terminated."""
 
-from __future__ import annotations
-
 from control_plane.api.resources import POD_GROUPS, PODS
 from control_plane.controller_manager.lifecycle.pod_groups import FINALIZER, PodGroupProtectionController
 from tests.unit.control_plane.controller_manager.world import World

@@ -1,7 +1,5 @@
 """Pods are evicted when their devices are tainted, and DeviceTaintRules report the progress."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import format_time, get_condition, is_deleting
 from control_plane.api.resources import DEVICE_TAINT_RULES, PODS, RESOURCE_CLAIMS
 from control_plane.controller_manager.node.device_taints import DeviceTaintEvictionController

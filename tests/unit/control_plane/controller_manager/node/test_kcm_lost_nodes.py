@@ -1,7 +1,5 @@
 """The pod eviction rate, and its cost, when many nodes are lost at once."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.resources import LEASES, NODES

@@ -1,7 +1,5 @@
 """Node CIDR allocation, taints by condition, and toleration-based eviction."""
 
-from __future__ import annotations
-
 import ipaddress
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Corner cases of the node lifecycle, taint eviction and node IPAM controllers."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors

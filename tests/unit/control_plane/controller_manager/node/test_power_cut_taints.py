@@ -1,7 +1,5 @@
 """A controller manager that starts after an outage does not act on the age of a taint."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import is_deleting

@@ -1,7 +1,5 @@
 """When a pod is evicted from a node with several NoExecute taints."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from control_plane.api.meta import format_time

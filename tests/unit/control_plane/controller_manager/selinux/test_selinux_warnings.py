@@ -1,7 +1,5 @@
 """Pods that could not share a volume on an SELinux node get warnings about the conflict."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

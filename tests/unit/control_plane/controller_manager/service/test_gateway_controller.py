@@ -1,7 +1,5 @@
 """What the gateway controller creates, and for which nodes."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.controller_manager.service import certificate_rbac, gateway_nodes, ingress_controller
 from control_plane.controller_manager.service.gateway_nodes import GatewayNode

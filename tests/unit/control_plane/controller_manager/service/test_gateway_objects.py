@@ -1,7 +1,5 @@
 """The statuses of Gateways and routes, and the Services that give them addresses."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """A namespace keeps a host while it replaces its Ingress, and loses it a minute after its last use."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

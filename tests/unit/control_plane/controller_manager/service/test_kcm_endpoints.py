@@ -1,7 +1,5 @@
 """The endpoints computed from a Service and its pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """When a ServiceCIDR may be deleted."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import Object

@@ -1,7 +1,5 @@
 """Which EndpointSlices are updated, created and deleted."""
 
-from __future__ import annotations
-
 from control_plane.controller_manager.service.slice_plan import (
     MAX_ENDPOINTS,
     plan_slices,

@@ -1,7 +1,5 @@
 """Topology hints on endpoints, from trafficDistribution and from each zone's CPUs."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Volume group snapshots: one content object for the driver, and a VolumeSnapshot per volume."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Snapshots are reconciled while their CRDs exist and no third-party snapshot controller runs."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

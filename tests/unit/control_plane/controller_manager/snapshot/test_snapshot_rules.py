@@ -1,7 +1,5 @@
 """The rules for VolumeSnapshots and VolumeSnapshotContents, with upstream's messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The attach/detach controller tracks disks by their unique names, whatever happens to their PVs."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors

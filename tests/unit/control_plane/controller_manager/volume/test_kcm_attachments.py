@@ -1,7 +1,5 @@
 """Where volumes are attached, when they may be detached, and what is reported on PVCs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

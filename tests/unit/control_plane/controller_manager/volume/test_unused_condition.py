@@ -1,7 +1,5 @@
 """A PVC's Unused condition follows its pods, whatever the order of the watch events."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import Object

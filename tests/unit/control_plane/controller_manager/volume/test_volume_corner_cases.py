@@ -1,7 +1,5 @@
 """Corner cases of the volume binder and the attach/detach controller."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors, pvc_matching

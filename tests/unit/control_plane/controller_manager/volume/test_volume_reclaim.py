@@ -1,7 +1,5 @@
 """Reclaim policies, and PVs that are replaced or released at awkward times."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 

@@ -1,7 +1,5 @@
 """Deployments, ReplicaSets, StatefulSets and DaemonSets with stale state or unusual values."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import internal_error

@@ -1,7 +1,5 @@
 """A pod template that is only written differently replaces no pods."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

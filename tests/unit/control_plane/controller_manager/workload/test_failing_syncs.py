@@ -1,7 +1,5 @@
 """A Job whose pod requests keep failing still meets its deadlines and reports its status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Jobs and CronJobs that are edited, deleted or have unusual values."""
 
-from __future__ import annotations
-
 from datetime import UTC, timedelta
 
 import pytest

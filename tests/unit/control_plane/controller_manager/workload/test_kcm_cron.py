@@ -1,7 +1,5 @@
 """Cron schedules: which are accepted and when they are due, including across clock changes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """DaemonSets and StatefulSets: where pods belong, in which order they change."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Any

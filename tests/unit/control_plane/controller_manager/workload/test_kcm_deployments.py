@@ -1,7 +1,5 @@
 """Arithmetic of rolling updates."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

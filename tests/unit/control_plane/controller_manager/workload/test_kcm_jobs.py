@@ -1,7 +1,5 @@
 """Counting a Job's pods exactly once, and deciding when the Job has finished."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

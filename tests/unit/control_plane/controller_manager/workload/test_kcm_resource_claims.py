@@ -1,7 +1,5 @@
 """ResourceClaims are created for pods, reserved for them, and released when they finish."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import annotations_of
 from control_plane.api.resource_claims import ENTRY_ANNOTATION, FINALIZER
 from control_plane.api.resources import PODS, RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS

@@ -1,7 +1,5 @@
 """Workload controllers under failures: failed creations, stuck pods and name collisions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.errors import StatusError

@@ -1,7 +1,5 @@
 """A pod becomes available without any event, so its controller must not miss that moment."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """A CronJob that has missed very many runs starts only the most recent one."""
 
-from __future__ import annotations
-
 from datetime import UTC
 
 import pytest

@@ -1,7 +1,5 @@
 """Owners that scale at the same time divide their controller's requests among them."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Who owns a StatefulSet's PVC, which decides when its data is deleted."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.controller_manager.workload import statefulset_pvc_retention as retention

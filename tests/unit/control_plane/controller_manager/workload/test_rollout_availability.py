@@ -1,7 +1,5 @@
 """A rolling update keeps ``maxUnavailable`` while the statuses of its ReplicaSets lag behind their specs."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import Object, name_of

@@ -1,7 +1,5 @@
 """A workload controller that is cancelled in the middle of a sync stops without further requests."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The rehearsal's isolation, its limits, and its rules for what is destructive."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """The container states of a simulated pod over time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

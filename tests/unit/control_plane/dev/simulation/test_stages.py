@@ -1,7 +1,5 @@
 """kwok's stages: templates, paths, and which stage comes next."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 from typing import Any

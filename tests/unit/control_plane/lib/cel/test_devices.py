@@ -1,7 +1,5 @@
 """Device selectors: upstream's compilation results and cost estimates."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.lib.cel import devices

@@ -3,8 +3,6 @@
 language.json has cel-go's results, with the options and cost estimator of Kubernetes 1.37.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

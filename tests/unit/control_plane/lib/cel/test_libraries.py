@@ -1,7 +1,5 @@
 """Kubernetes' functions: values, errors, runtime costs and estimates."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

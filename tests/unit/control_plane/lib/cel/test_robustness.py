@@ -1,7 +1,5 @@
 """Any text quickly yields either an expression or an error."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

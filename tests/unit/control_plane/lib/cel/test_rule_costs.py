@@ -3,8 +3,6 @@
 rule_costs.json has one schema, and upstream's cost estimates for many rules.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """CEL types from schemas: names, JSON conversion and their effect on cost estimates."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

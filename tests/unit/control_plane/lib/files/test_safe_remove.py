@@ -1,7 +1,5 @@
 """Removal of directory trees. Mount points need root: see tests/component/kubelet/test_host_mounts.py."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Builds Ingresses, and compiles them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.api.meta import Object, ObjectKey

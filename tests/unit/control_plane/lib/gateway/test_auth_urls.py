@@ -1,7 +1,5 @@
 """A restricted auth-url reaches only the Services of its namespace and the administrator's hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.meta import ObjectKey

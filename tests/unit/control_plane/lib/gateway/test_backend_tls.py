@@ -1,7 +1,5 @@
 """BackendTLSPolicies: which one applies, which are rejected and why, and the effect on requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The budgets for compiled output: what exceeds one fails closed, and costs other namespaces nothing."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

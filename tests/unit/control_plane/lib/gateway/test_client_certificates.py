@@ -1,7 +1,5 @@
 """Client certificates: which CAs each port requires, and why a CA may be unavailable."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Gateways and routes → frontends, and their reported status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """No object can add entries to HAProxy's files or keep the objects of others from being compiled."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """With exclusive hosts, a name belongs to the namespace that claimed it first."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

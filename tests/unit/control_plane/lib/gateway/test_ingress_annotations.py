@@ -1,7 +1,5 @@
 """Annotations of other ingress controllers: access restrictions fail closed, and the rest gets an Event."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.control_plane.lib.gateway.ingresses import (

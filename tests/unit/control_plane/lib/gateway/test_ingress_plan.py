@@ -1,7 +1,5 @@
 """Ingresses → sites, backends, certificates and what is wrong with them."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 

@@ -1,7 +1,5 @@
 """The estimate of a pattern's worst case."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Guards for the advisories of ingress-nginx that no test of a feature covers; see docs/advisories.md."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """ingress-nginx annotations: isolation between tenants, failing closed, and password hashes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import subprocess

@@ -1,7 +1,5 @@
 """Which regular expressions of routes HAProxy is given."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.lib.gateway import regex_validation

@@ -1,7 +1,5 @@
 """The shortcut for IPv4 ranges accepts and returns what the standard library does."""
 
-from __future__ import annotations
-
 import ipaddress
 import random
 

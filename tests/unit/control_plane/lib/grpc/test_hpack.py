@@ -1,7 +1,5 @@
 """Compares our header blocks with a library that implements all of RFC 7541."""
 
-from __future__ import annotations
-
 import contextlib
 
 import hpack as reference

@@ -1,7 +1,5 @@
 """A gRPC connection reassembles messages at a cost that is linear in their size."""
 
-from __future__ import annotations
-
 import random
 import time
 import tracemalloc
@@ -26,7 +24,7 @@ class CollectingCall(connection.Call):
         self.error = error
 
 
-Meter = Callable[[Callable[[bytes], None], list[bytes]], float]
+type Meter = Callable[[Callable[[bytes], None], list[bytes]], float]
 
 
 def cpu_seconds(deliver: Callable[[bytes], None], reads: list[bytes]) -> float:

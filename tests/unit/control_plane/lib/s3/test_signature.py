@@ -1,7 +1,5 @@
 """Signatures match those of the official AWS library."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Every check reads the same user from a certificate subject, and rejects a subject that is ambiguous."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import ssl

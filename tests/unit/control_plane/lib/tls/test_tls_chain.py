@@ -1,7 +1,5 @@
 """In-memory keys are loaded without leaving a file behind."""
 
-from __future__ import annotations
-
 import ssl
 import tempfile
 import types

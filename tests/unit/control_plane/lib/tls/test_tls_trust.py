@@ -1,7 +1,5 @@
 """A CA created by `openssl req -x509` is trusted, as in Go, on every Python version."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import ssl

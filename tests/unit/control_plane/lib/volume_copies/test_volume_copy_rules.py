@@ -1,7 +1,5 @@
 """Which copies of a volume expire, and what a PVC's annotations ask for."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

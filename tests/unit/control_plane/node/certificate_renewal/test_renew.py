@@ -1,7 +1,5 @@
 """Machines renew their certificates in time, and the admin host adopts the renewed ones."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import os

@@ -1,7 +1,5 @@
 """The gateway keeps its self-signed certificate across starts, unless a power cut has truncated the file."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A change of endpoints gives the files of a full compilation, without doing its work."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Reads the memory of HAProxy's unit, and never blames an object for a lack of memory."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """Finds which of many objects makes HAProxy reject the configuration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A node uses as much of the cluster's budget as fits into its memory, and reports what it leaves out."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """HAProxy server slots: a pod change takes a few commands, a new slot count takes a new process."""
 
-from __future__ import annotations
-
 from control_plane.lib.gateway.model import Backend, Endpoint, Plan
 from control_plane.node.gateway import haproxy_config
 

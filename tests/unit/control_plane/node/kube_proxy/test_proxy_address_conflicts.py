@@ -1,7 +1,5 @@
 """Several Services that use the same address."""
 
-from __future__ import annotations
-
 from control_plane.api import address_reassignment
 from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners

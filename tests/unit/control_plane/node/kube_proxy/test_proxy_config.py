@@ -1,7 +1,5 @@
 """kube-proxy's configuration: a generated default loads, and unsupported fields are rejected by name."""
 
-from __future__ import annotations
-
 import ipaddress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The entries that kube-proxy programs for one Service and for one namespace are limited."""
 
-from __future__ import annotations
-
 from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy import limits, service_cidr_routes
 

@@ -1,7 +1,5 @@
 """When kube-proxy reports itself unhealthy to load balancers."""
 
-from __future__ import annotations
-
 from control_plane.node.kube_proxy.sync_progress import Progress
 
 

@@ -1,7 +1,5 @@
 """From Services and EndpointSlices to nftables transactions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

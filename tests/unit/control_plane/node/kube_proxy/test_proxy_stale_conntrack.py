@@ -1,7 +1,5 @@
 """Which UDP flows are stale."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.node.kube_proxy import stale_udp_flows

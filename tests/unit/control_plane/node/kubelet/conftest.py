@@ -1,7 +1,5 @@
 """The fixture for tests that run pods on a scripted runtime."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

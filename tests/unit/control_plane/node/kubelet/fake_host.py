@@ -1,7 +1,5 @@
 """A host and pods for assembling a kubelet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

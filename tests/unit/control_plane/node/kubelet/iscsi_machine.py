@@ -1,7 +1,5 @@
 """A directory and a command recorder that stand in for a machine with open-iscsi."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

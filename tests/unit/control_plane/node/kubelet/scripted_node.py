@@ -1,7 +1,5 @@
 """A standalone kubelet's real components on the scripted runtime of the parity tests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """SELinux's configuration files, and a label that they produce."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 FILES = "system_u:object_r:container_file_t:s0"

@@ -1,7 +1,5 @@
 """Limits of the kubepods and pod cgroups, in directories that imitate the cgroup filesystem."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

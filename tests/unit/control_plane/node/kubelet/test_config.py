@@ -1,7 +1,5 @@
 """The configuration file and the flags that override it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A new pod gets the current ConfigMaps and Secrets, whatever happened to the watches of earlier pods."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

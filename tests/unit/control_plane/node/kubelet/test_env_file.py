@@ -1,7 +1,5 @@
 """Environment from files that an init container has written."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

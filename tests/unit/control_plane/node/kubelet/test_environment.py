@@ -1,7 +1,5 @@
 """The environment of containers, service variables and expansion."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

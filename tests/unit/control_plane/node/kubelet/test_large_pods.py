@@ -1,7 +1,5 @@
 """Large pods cost about linear work, never stall the event loop, and get clear errors past a limit."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -3,8 +3,6 @@
 The inputs for patterns took minutes or more before; a test that ends has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A socket peer may respond with anything. That is the peer's failure, not a kubelet error."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 from typing import Any

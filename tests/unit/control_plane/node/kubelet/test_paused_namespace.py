@@ -1,7 +1,5 @@
 """What the kubelet still does for the pods of a paused namespace."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, cast
 

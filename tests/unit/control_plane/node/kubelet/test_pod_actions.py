@@ -1,7 +1,5 @@
 """The actions computed for a pod in every relevant situation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """State files that a power cut has emptied are reported, and harm no other pod."""
 
-from __future__ import annotations
-
 import datetime
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pods' PVCs, as the API server reports them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """QoS, cgroups, shares and OOM scores."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

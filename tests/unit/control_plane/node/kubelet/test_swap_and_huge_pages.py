@@ -1,7 +1,5 @@
 """Swap and huge pages: how much containers get, and what is reported."""
 
-from __future__ import annotations
-
 import errno
 from datetime import UTC, datetime
 from pathlib import Path

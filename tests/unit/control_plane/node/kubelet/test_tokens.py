@@ -1,7 +1,5 @@
 """Renewing the ServiceAccount tokens of pods."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

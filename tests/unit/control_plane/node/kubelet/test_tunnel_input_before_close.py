@@ -1,7 +1,5 @@
 """Input to exec or port-forward arrives complete when the client closes TLS right behind it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """User namespaces: each pod gets its own ID range."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

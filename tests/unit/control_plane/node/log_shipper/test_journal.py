@@ -1,7 +1,5 @@
 """Following the journal through journalctl."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """No log line is lost or duplicated, whatever happens to the files."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

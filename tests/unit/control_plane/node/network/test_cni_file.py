@@ -1,7 +1,5 @@
 """kube-network shares its CNI configuration file with the installers of chained plugins."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

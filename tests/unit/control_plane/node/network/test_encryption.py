@@ -1,7 +1,5 @@
 """Which machines encrypt traffic to each other, and with what."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

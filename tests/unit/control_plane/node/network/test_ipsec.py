@@ -1,7 +1,5 @@
 """Which machines encrypt traffic to each other with IPsec."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.node.network import ipsec

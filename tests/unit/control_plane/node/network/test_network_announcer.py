@@ -1,7 +1,5 @@
 """keepalived is started, reloaded or stopped only when the addresses to announce change."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """What a node advertises to its BGP peers, and the configuration that BIRD reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

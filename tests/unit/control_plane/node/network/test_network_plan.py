@@ -1,7 +1,5 @@
 """What a node's network should look like, computed from Node objects."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

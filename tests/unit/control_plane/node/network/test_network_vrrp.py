@@ -1,7 +1,5 @@
 """Which node announces which address, computed from objects."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Volume copies contain everything that users wrote, and none of the node's own files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

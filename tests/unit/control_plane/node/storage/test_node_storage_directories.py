@@ -1,7 +1,5 @@
 """Volumes on a disk without quotas."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a node does next about a VolumeSnapshotContent."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The next action for a volume, based on the state of the cluster and the disk."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

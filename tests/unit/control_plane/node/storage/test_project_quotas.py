@@ -3,8 +3,6 @@
 The kernel's two calls are simulated, because many kernels are built without project quotas.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

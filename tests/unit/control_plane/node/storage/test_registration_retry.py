@@ -1,7 +1,5 @@
 """After a failed registration, the kubelet's watch sees the socket appear again."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import io

@@ -1,7 +1,5 @@
 """Devices, their requests, and a cluster that allocates and binds them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any
@@ -26,7 +24,7 @@ class BinderHarness:
         await asyncio.Event().wait()
 
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 DRIVER = "gpu.io"
 ARGS = DynamicResourcesArgs()
 

@@ -1,7 +1,5 @@
 """A cluster whose extended resources come from devices."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.scheduler.devices.claims import Devices
@@ -12,7 +10,7 @@ from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from tests.unit.control_plane.scheduler.devices.device_cluster import device, resource_slice
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 GPU = {"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "test/gpu"}}
 
 

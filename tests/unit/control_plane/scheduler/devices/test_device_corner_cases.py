@@ -1,7 +1,5 @@
 """Failing selectors, shared ResourceClaims and scores in Dynamic Resource Allocation."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

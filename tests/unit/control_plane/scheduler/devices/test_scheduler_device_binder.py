@@ -1,7 +1,5 @@
 """What is written to a pod's ResourceClaims before binding, and what remains if it is not bound."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

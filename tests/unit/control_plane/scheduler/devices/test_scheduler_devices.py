@@ -1,7 +1,5 @@
 """Which devices a pod's ResourceClaims get on which node."""
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Extended resources backed by a DeviceClass: where a pod fits, and the ResourceClaim it gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.resource_claims import EXTENDED_ANNOTATION

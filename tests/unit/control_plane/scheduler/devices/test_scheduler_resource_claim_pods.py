@@ -1,7 +1,5 @@
 """Scheduling pods that have ResourceClaims."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

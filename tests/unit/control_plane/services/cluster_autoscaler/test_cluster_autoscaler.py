@@ -1,7 +1,5 @@
 """When pools scale up and what scale-down spares, by the rules of upstream's cluster-autoscaler."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Why pods are pending, for each node, with the scheduler's own messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.services.cluster_autoscaler import reasons

@@ -1,7 +1,5 @@
 """A DNS responder with a fake upstream server."""
 
-from __future__ import annotations
-
 import dns.flags
 import dns.message
 import dns.rcode

@@ -1,7 +1,5 @@
 """What one client can cost cluster DNS, and which name servers it forwards to."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from pathlib import Path

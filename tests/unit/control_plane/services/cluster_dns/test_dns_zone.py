@@ -1,7 +1,5 @@
 """The cluster's DNS zone: which names exist, and their records."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The limits that keep one client from taking the control plane's connections or disk."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

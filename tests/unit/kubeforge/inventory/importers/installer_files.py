@@ -1,7 +1,5 @@
 """Other installers' files, and their conversion."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 

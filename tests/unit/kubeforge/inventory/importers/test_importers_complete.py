@@ -1,7 +1,5 @@
 """Importers carry over or list every value."""
 
-from __future__ import annotations
-
 import copy
 import textwrap
 from collections.abc import Callable

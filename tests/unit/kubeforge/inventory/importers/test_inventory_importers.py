@@ -1,7 +1,5 @@
 """`init --from` generates inventories from kubespray, kubeadm and k0sctl files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`init --from` for the configuration files of k3s and RKE2, and for their Ansible roles."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.cli import main

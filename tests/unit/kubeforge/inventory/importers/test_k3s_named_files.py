@@ -1,7 +1,5 @@
 """`init --from k3s` follows the files that options name, and keeps what mirrors and flags meant there."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.config import registries

@@ -1,7 +1,5 @@
 """Importers select VXLAN where plain routes cannot work."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.kubeforge.inventory.importers.installer_files import convert_inventory

@@ -1,7 +1,5 @@
 """The libvirt provider's settings, images and documents, without a hypervisor."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import http.server

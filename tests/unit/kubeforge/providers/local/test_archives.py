@@ -1,7 +1,5 @@
 """Where the packages of a machine image come from."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

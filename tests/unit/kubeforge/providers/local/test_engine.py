@@ -1,7 +1,5 @@
 """The podman requests for machines, and what podman reports about them."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

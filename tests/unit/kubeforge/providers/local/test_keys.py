@@ -1,7 +1,5 @@
 """SSH keys of local machines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kubeforge.providers.local import keys

@@ -1,7 +1,5 @@
 """What the local provider does to its host, and after the host has rebooted. tests/vm runs a real host."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Addresses, names and rules of the local network."""
 
-from __future__ import annotations
-
 import pytest
 
 from kubeforge.config import families

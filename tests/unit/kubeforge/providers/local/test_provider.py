@@ -1,7 +1,5 @@
 """Which provider creates the machines, and which prerequisites a computer lacks to host them."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A Pulumi stack that records its calls."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from pathlib import Path

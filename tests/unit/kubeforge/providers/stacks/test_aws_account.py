@@ -1,7 +1,5 @@
 """Account checks before anything is created, and the lookup of partially created resources."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable, Mapping
 from typing import Any

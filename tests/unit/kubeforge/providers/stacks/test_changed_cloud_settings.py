@@ -1,7 +1,5 @@
 """Changes to cloud settings that would replace running machines or the API's address."""
 
-from __future__ import annotations
-
 import ipaddress
 from pathlib import Path
 from typing import Any

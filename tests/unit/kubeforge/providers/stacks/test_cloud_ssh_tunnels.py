@@ -2,8 +2,6 @@
 connection to a local SSH server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Which Debian release a cloud cluster's new machines get."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Engine and cloud errors become one line with a remedy. The test messages are real ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

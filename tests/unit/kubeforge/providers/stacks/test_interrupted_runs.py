@@ -1,7 +1,5 @@
 """Leftovers of an interrupted run: locks of exited engines, and partially created resources."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The estimate of what a cluster costs."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

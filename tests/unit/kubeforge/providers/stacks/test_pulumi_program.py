@@ -1,7 +1,5 @@
 """The local Pulumi CLI: found, missing, too old, or installed with the user's consent."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

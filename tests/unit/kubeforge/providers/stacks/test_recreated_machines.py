@@ -1,7 +1,5 @@
 """A VM that is recreated under its old name is a new machine, also in the state of an earlier release."""
 
-from __future__ import annotations
-
 import datetime
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which machines a cloud provider deletes, and what `down` leaves. The engine only records calls."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Waiting for SSH login on cloud machines, with a fake ssh program."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The resource graph of `AwsCluster` in several configurations: resources, wiring, open ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """The resource graph of `AzureCluster` in several configurations: resources, wiring, open ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 from collections.abc import Mapping

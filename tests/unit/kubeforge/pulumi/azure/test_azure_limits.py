@@ -1,7 +1,5 @@
 """Azure's limits on disks, regions and vCPUs, and the hints for exceeding them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

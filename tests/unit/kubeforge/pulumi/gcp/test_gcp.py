@@ -1,7 +1,5 @@
 """The resource graph of `GcpCluster` in several configurations: resources, wiring, open ports."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

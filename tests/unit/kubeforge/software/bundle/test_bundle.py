@@ -1,7 +1,5 @@
 """The bundle's wheel and images are reproducible, and its cache is either complete or empty."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Which build of Python a cluster gets, and how its packages are downloaded and unpacked."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 

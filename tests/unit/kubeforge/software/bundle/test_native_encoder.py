@@ -1,7 +1,5 @@
 """The native protobuf encoder is built once for each architecture, and reaches the nodes in their wheel."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

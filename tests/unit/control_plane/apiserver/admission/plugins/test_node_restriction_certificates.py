@@ -1,7 +1,5 @@
 """A kubelet may request certificates only for pods on its own node."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Admission plugins that are disabled by default, and their configuration files."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Corners of the built-in admission plugins in which the order or the presence of a field matters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Resizes that need a feature which the pod's node has to declare."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

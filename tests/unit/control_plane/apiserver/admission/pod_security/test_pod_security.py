@@ -1,7 +1,5 @@
 """The Pod Security Standards, with upstream's messages."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

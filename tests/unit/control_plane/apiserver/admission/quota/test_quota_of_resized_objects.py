@@ -1,7 +1,5 @@
 """Quota counts what is still allocated to a pod or PVC, and not only what its spec asks for."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

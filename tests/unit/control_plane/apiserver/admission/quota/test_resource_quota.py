@@ -1,7 +1,5 @@
 """ResourceQuotas reject excess usage, reserve usage within the limit, and release it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 from unittest import mock

@@ -1,7 +1,5 @@
 """When the server does not call a webhook, and how it reads webhooks from stored configurations."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """How webhook responses are interpreted. Each one is treated as either valid or malformed."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

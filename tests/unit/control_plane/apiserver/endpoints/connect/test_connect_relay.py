@@ -1,7 +1,5 @@
 """The client's connection is closed however the kubelet's connection ends."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

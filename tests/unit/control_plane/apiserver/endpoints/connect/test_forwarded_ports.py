@@ -1,7 +1,5 @@
 """Which ports a port-forward client without SPDY requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api.errors import StatusError

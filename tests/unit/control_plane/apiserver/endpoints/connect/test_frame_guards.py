@@ -1,7 +1,5 @@
 """Malformed and expensive WebSocket and SPDY frames."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

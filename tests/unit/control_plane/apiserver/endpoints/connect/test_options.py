@@ -1,7 +1,5 @@
 """The connect options that admission sees, and the effect of mutating them."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import errors

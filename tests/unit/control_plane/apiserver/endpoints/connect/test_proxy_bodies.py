@@ -1,7 +1,5 @@
 """A body of unknown length reaches the backend as one request's body, whenever it arrives."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import httptools

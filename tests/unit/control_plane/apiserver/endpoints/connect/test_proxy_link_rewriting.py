@@ -1,7 +1,5 @@
 """Links in proxied pages are rewritten to go through the proxy."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

@@ -3,8 +3,6 @@
 Nothing is dialed here: the tests stop at the destination that the locator returns.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import msgspec

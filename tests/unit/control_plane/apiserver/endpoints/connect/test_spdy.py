@@ -1,7 +1,5 @@
 """SPDY/3.1 frames, between two sessions of ours and against bytes fixed by the draft."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

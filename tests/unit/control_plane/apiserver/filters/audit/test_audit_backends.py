@@ -1,7 +1,5 @@
 """Batching, throttling, full buffers and oversized events, with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Which audit policy rule a request matches, and which policies are invalid."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

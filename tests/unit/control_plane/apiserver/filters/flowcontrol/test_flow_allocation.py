@@ -1,7 +1,5 @@
 """How seats are shared and lent, and which FlowSchema a request matches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Priority levels and FlowSchemas in the controller: classification, borrowing, reconfiguration."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

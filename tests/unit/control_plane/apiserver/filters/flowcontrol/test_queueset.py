@@ -1,7 +1,5 @@
 """A priority level's seats and queues, with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

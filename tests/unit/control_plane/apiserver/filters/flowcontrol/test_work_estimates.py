@@ -1,7 +1,5 @@
 """How many seats a request takes."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

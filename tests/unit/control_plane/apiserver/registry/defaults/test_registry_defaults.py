@@ -1,7 +1,5 @@
 """Defaults are upstream's values, and filling them in twice changes nothing."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The defaults of a PodCertificateRequest."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.api import scheme

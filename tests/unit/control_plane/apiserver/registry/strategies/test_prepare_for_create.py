@@ -1,7 +1,5 @@
 """What the server adds to an object before it is stored, and what it leaves to the client."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The marks that a deletion leaves on an object, and that an eviction leaves on a PodDisruptionBudget."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Validation of trust bundles and signed requests, with real certificates."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """EndpointSlice validation skips the parsing of ordinary addresses only where it would find nothing."""
 
-from __future__ import annotations
-
 import itertools
 
 from control_plane.api import validation_names

@@ -1,7 +1,5 @@
 """Event validation in the core group and in events.k8s.io, with upstream's messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

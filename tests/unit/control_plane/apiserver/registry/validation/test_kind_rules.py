@@ -1,7 +1,5 @@
 """For every stored kind, a valid object passes and an invalid one gets upstream's error."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

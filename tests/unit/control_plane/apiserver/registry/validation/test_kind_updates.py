@@ -1,7 +1,5 @@
 """Updates of every stored kind: immutable fields, invalid statuses and reported mistakes."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """PodCertificateRequests: who may request with which key, and what a signer may return."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Pod validation on create, update and status update matches upstream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Invalid objects get upstream's field errors, with the same paths and messages."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Validation of StorageVersionMigrations, and of the statuses of DeviceTaintRules and PodGroups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which parts of a Job's pod template may change while it is suspended."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The toleration operators Gt and Lt belong to a disabled feature, but stored objects keep working."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Warnings about secrets that hold a certificate and a key which no server could use."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +11,7 @@ from control_plane.apiserver.registry.warnings import others
 from tests.support import certs
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
-Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+type Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 def _pem(key: Key, form: PrivateFormat = PrivateFormat.PKCS8) -> bytes:

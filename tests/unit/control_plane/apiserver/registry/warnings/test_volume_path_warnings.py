@@ -1,7 +1,5 @@
 """Warnings about overlapping file paths in a volume match upstream's."""
 
-from __future__ import annotations
-
 from control_plane.apiserver.registry.warnings import pods
 
 

@@ -1,7 +1,5 @@
 """Encryption at rest without a server: ciphers, provider chains, the config file and the KMS seed."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The AWS configuration from a Service and a config file, and the options rejected by name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Azure configuration from a Service and azure.json, and the options rejected by name."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

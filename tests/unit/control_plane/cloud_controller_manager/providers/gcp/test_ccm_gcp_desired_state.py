@@ -1,7 +1,5 @@
 """The Google Cloud configuration from a Service and gce.conf, and the options rejected by name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

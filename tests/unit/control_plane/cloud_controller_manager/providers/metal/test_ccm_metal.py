@@ -1,7 +1,5 @@
 """Bare metal: address pools are parsed strictly, and each Service gets and keeps its own address."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

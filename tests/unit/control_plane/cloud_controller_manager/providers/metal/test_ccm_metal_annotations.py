@@ -1,7 +1,5 @@
 """Bare metal: the annotations of other load balancers, and shared addresses."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which ports of the nodes belong to Gateways, and what other namespaces learn about a port's owner."""
 
-from __future__ import annotations
-
 from control_plane.api import meta
 from control_plane.api.meta import ObjectKey
 from control_plane.api.node_load_balancers import Port

@@ -1,7 +1,5 @@
 """Which backlogs wait, and which are dropped, when clients leave responses unread."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

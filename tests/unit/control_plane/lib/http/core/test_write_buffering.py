@@ -1,7 +1,5 @@
 """All writes arrive in order, even when the socket is full, and the TLS buffer stays small."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import types

@@ -3,8 +3,6 @@
 Source: chain names are those that k8s.io/kubernetes/pkg/proxy/iptables/proxier_test.go expects.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Services become IPVS virtual servers, and existing ones are reconciled with the desired ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

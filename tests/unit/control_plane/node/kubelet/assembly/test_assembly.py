@@ -1,7 +1,5 @@
 """The kubelet's components assemble with and without an API server, without calling a runtime."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Renewal of the kubelet's certificates after an address change, an outage or their expiry."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

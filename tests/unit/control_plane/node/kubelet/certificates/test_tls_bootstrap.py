@@ -1,7 +1,5 @@
 """TLS bootstrapping gives a kubelet its kubeconfig."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Converting the runtime's responses to the kubelet's representation."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.node.kubelet.cri import replies

@@ -1,7 +1,5 @@
 """The kubelet's state files for devices and ResourceClaims: corrupt files and full disks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

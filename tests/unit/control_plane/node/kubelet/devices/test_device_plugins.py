@@ -1,7 +1,5 @@
 """Device plugins register in two ways, and declare which optional calls they want."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

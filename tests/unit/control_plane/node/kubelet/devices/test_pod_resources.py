@@ -1,7 +1,5 @@
 """Monitoring agents query device allocations, and older agents use the API that they support."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

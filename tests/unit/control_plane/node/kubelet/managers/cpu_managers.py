@@ -1,7 +1,5 @@
 """Creates a CPU Manager, and allocates CPUs with it."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Machines of several kinds, and pods for them. The first three are those of upstream's tests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which CPUs are allocated. Expected results are from upstream's cpu_assignment_test.go."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.node.kubelet import cpuset

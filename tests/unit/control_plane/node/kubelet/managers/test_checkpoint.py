@@ -1,7 +1,5 @@
 """The state files. The checksums are those of upstream's own tests (state_checkpoint_test.go)."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Which containers get exclusive CPUs. Expected results are from upstream's policy_static_test.go."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Any
 

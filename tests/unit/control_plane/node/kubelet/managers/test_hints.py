@@ -1,7 +1,5 @@
 """How hints are merged: outcomes of upstream's own tests (policy_test.go)."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.node.kubelet.managers.topology_hints import ANY_NUMA_NODE, Hint, HintMerger, Hints, Policy

@@ -1,7 +1,5 @@
 """Which NUMA nodes supply a container's memory, by upstream's rules (policy_static.go, KEP-1769)."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Combined resource placement for a pod, on a two-NUMA-node machine simulated in a directory."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

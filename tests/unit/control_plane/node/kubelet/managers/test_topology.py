@@ -1,7 +1,5 @@
 """The machine's topology, as the kernel reports it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from control_plane.node.kubelet.managers import topology

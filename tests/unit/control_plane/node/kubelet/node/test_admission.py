@@ -1,7 +1,5 @@
 """Admission of pods on a node: what counts as in use, and what is rejected."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Calls to systemd's private socket."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Thresholds, the order of eviction, and local storage limits."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The Node object, admission, names, certificates and other small decisions of the node."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import struct

@@ -1,7 +1,5 @@
 """Which fields of its Node the kubelet writes, and which it leaves to others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

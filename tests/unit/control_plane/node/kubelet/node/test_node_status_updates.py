@@ -1,7 +1,5 @@
 """The kubelet shares its Node with other writers, and keeps sending heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """A critical pod is always admitted, because the node preempts other pods for it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """System services stay within their reserved resources, in an imitated cgroup filesystem."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

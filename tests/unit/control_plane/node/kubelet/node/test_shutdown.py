@@ -1,7 +1,5 @@
 """Pod termination during graceful node shutdown, and the requests to systemd-logind."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection
 from pathlib import Path

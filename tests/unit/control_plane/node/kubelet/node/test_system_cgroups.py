@@ -1,7 +1,5 @@
 """Cgroups of system processes, in directories that imitate the kernel's."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

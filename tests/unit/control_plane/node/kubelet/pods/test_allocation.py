@@ -1,7 +1,5 @@
 """A pod's resources: requested, allocated, and actually applied to its containers."""
 
-from __future__ import annotations
-
 import functools
 from datetime import UTC, datetime
 from pathlib import Path

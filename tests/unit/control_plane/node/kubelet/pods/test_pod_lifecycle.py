@@ -1,7 +1,5 @@
 """Runs pods through a standalone kubelet's real components, on the scripted runtime of the parity tests."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What stops a pod, in which order its containers stop, and what they leave behind."""
 
-from __future__ import annotations
-
 import asyncio
 
 from control_plane.lib.grpc.status import Code, RpcError

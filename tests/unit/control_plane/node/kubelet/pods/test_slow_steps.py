@@ -1,7 +1,5 @@
 """No change of a pod's status waits for a slow call to the runtime."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A volume call that hangs delays only what needs its result."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

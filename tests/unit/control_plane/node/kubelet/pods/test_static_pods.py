@@ -1,7 +1,5 @@
 """Static pod manifests that the kubelet rejects."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

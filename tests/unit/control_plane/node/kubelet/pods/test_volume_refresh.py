@@ -1,7 +1,5 @@
 """A running pod's volumes are refreshed, even if something that only its start needed is gone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

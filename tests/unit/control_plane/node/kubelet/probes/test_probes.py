@@ -1,7 +1,5 @@
 """Probe thresholds, order and lifecycle."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

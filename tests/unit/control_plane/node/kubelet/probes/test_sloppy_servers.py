@@ -1,7 +1,5 @@
 """HTTP probes against servers that bend the protocol. The parity tests compare more cases with upstream."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """DRA drivers that are absent, or whose rolling update fails."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

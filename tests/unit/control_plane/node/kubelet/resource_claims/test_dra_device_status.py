@@ -1,7 +1,5 @@
 """The health of DRA devices, and extended resources that are backed by a ResourceClaim."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.lib.clock import FakeClock

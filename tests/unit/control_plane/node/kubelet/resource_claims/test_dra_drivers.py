@@ -1,7 +1,5 @@
 """The cluster's records of DRA devices are deleted when the drivers that published them are gone."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The kubelet's cgroups, in a directory that imitates the cgroup filesystem."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Whether a sandbox's address is still inside its Node's pod CIDR."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Image credential providers, tested by running a small real one."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

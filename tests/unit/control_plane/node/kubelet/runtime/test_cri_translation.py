@@ -1,7 +1,5 @@
 """What the runtime receives for a pod as a whole, and for containers without their own limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

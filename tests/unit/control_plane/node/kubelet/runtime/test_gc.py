@@ -1,7 +1,5 @@
 """Which images are garbage collected when disk space is low."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

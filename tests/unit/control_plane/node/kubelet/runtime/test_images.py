@@ -1,7 +1,5 @@
 """Image pull policies, credentials and back-off."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -26,7 +24,7 @@ from control_plane.node.kubelet.runtime import (
 )
 from control_plane.node.kubelet.volumes.manager import MountedVolume
 
-Make = Callable[..., image_pulls.ImageManager]
+type Make = Callable[..., image_pulls.ImageManager]
 POD = {"metadata": {"name": "p", "namespace": "n", "uid": "u"}}
 
 

@@ -1,7 +1,5 @@
 """Which credentials match which image, in all the spellings that users and Docker write."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

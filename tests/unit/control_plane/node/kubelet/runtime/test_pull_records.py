@@ -1,7 +1,5 @@
 """Image pull records: upstream's files and how they are handled."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Sequence

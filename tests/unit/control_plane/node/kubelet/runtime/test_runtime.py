@@ -1,7 +1,5 @@
 """The order and timing of operations on single containers, with a runtime that only records them."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The runtime cache never reverts to older pod state, however slowly the runtime responds."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The kubelet's view of its runtime stays up to date."""
 
-from __future__ import annotations
-
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.runtime.health import RuntimeHealth

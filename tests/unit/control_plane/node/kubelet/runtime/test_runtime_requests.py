@@ -1,7 +1,5 @@
 """Corners of what the kubelet sends to the runtime and reads from it: DNS, security, images and addresses."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

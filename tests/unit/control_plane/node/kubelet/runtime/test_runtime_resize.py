@@ -1,7 +1,5 @@
 """The runtime calls of an in-place resize."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

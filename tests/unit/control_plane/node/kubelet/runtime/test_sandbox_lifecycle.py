@@ -1,7 +1,5 @@
 """Sandboxes that are hard to remove, pods that reuse a name, and the files that a sandbox gets."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

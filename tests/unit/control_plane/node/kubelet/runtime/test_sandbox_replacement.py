@@ -1,7 +1,5 @@
 """A pod has one sandbox at a time, and its address belongs to the node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading and rotating container logs."""
 
-from __future__ import annotations
-
 import asyncio
 import stat
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The node's filesystems as cAdvisor's metrics."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Control files of both cgroup versions as metrics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

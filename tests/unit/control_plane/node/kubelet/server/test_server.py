@@ -1,7 +1,5 @@
 """Log lines, the ports, and what a request means to the authorizer."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import ssl

@@ -1,7 +1,5 @@
 """The Summary API and resource metrics, from a runtime's figures and imitated cgroup files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The kubelet's main port: what of an exec request reaches the runtime, and connections that send nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Node logs: which queries are allowed, and that no other files are read."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tunnel between a client and the runtime's streaming server, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -17,7 +15,7 @@ from control_plane.node.kubelet.server import tunnel
 
 UPGRADED = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
 NOT_FOUND = b"HTTP/1.1 404 Not Found\r\n\r\n"
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 class Client:

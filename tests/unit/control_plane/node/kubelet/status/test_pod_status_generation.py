@@ -1,7 +1,5 @@
 """A pod's status, computed from what the runtime reports."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """What the kubelet reports about the node's memory and a pod's resources."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The API eventually shows the status that the kubelet computed, whatever happens in between."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """What is run to put a local volume's file system where a pod finds it."""
 
-from __future__ import annotations
-
 import pytest
 
 from control_plane.component_base.subprocesses import CommandError

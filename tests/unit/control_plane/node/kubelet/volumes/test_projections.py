@@ -1,7 +1,5 @@
 """Projected trust anchors and pod certificates: selection, expiry and signer responses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Which SELinux label a volume's files get, and which component applies it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

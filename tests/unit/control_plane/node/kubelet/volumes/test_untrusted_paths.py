@@ -1,7 +1,5 @@
 """A pod's symlinks, FIFOs and deep trees neither reach the host's files nor stall the kubelet."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

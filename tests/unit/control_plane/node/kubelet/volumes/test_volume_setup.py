@@ -1,7 +1,5 @@
 """Setting up pod volumes: checks of PVs, nested mounts and fsGroup."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """What configMap, secret, downwardAPI and projected volumes hold, and how it is published."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import os

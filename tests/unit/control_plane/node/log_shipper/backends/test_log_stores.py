@@ -1,7 +1,5 @@
 """Lines reach each kind of log backend in its own format, whatever it responds in the meantime."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Builds NetworkPolicies and pods, and compiles their rules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from control_plane.node.network.policy.policies import compile_policies

@@ -1,7 +1,5 @@
 """A NetworkPolicy that is too large or invalid fails closed, and affects no other namespace."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

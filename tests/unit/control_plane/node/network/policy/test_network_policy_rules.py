@@ -1,7 +1,5 @@
 """NetworkPolicies and pods, compiled to rules and elements of sets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

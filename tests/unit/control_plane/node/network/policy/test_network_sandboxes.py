@@ -1,7 +1,5 @@
 """Which pod owns each address on a node, based on the container runtime's files."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

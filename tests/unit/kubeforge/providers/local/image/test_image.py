@@ -1,7 +1,5 @@
 """The machine image's description: its contents, and which changes make it a different image."""
 
-from __future__ import annotations
-
 import typing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Back up or replace the cluster's datastore. `modules/datastore.py` documents the options."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, ClassVar

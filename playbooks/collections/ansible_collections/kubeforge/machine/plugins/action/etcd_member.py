@@ -1,7 +1,5 @@
 """Join an etcd cluster or start a new one. `modules/etcd_member.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction

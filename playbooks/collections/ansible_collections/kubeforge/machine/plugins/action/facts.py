@@ -1,7 +1,5 @@
 """Gather the facts that the roles use. `modules/facts.py` documents the options."""
 
-from __future__ import annotations
-
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
 

@@ -1,7 +1,5 @@
 """Write all files and directories of a role. `modules/files.py` documents the options."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

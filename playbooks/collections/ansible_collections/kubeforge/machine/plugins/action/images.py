@@ -1,7 +1,5 @@
 """Import container images into containerd. `modules/images.py` documents the options."""
 
-from __future__ import annotations
-
 import json
 import os
 import tarfile

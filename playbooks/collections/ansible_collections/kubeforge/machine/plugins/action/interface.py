@@ -1,7 +1,5 @@
 """Find the interface that has an address. `modules/interface.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction

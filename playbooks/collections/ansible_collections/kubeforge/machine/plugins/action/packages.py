@@ -1,7 +1,5 @@
 """Install missing packages with apt. `modules/packages.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction

@@ -1,7 +1,5 @@
 """Reboot the machine. `modules/reboot.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible.plugins.action import reboot

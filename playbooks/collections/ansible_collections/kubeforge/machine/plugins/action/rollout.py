@@ -1,7 +1,5 @@
 """Begin, finish or revert a machine's part of a rollout. `modules/rollout.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.rollouts import RolloutAction

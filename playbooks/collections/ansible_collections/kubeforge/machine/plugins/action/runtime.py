@@ -5,8 +5,6 @@ services. `venv` is a symlink to the services in use. The previous tree stays un
 service may still run from it. The tree of a release that is saved for a rollback stays longer.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, ClassVar

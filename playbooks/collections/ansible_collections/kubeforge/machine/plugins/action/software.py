@@ -1,7 +1,5 @@
 """Install third-party executables. `modules/software.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction

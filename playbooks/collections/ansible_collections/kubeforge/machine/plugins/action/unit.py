@@ -1,7 +1,5 @@
 """Run a systemd unit with its current configuration. `modules/unit.py` documents the options."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.rollouts import RolloutAction

@@ -6,8 +6,6 @@ Compiling templates takes a third of a task's CPU time, so they are cached in me
 Jinja's bytecode cache.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import os

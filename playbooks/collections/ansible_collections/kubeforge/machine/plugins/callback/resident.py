@@ -1,7 +1,5 @@
 """resident: keeps one Python process on each machine while a playbook runs (`plugin_utils/resident.py`)."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

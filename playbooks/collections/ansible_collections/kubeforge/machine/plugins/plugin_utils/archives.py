@@ -4,8 +4,6 @@ Unpacking and compiling is most of an installation's CPU time, so it is done onc
 dependencies and our own wheel are separate archives, so that an upgrade sends only the latter.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json

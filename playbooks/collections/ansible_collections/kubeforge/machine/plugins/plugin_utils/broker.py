@@ -5,8 +5,6 @@ when the playbook closes its standard input. A client sends a JSON line with `ke
 `argv` (how to start Python there) and `limits`, then a line with its request. It gets the response, if any.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -4,8 +4,6 @@ A shell that prints anything breaks SFTP and SCP. Ansible then falls back to `dd
 shell's output for a part of the file.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

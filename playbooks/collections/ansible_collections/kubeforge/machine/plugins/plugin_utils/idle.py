@@ -4,8 +4,6 @@ The strategy looks for every machine's next task a hundred times a second. With 
 CPU time than the tasks do.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

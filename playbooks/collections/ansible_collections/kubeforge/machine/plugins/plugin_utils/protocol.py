@@ -3,8 +3,6 @@
 `kubeforge` loads this file too, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json
@@ -135,7 +133,7 @@ def parse_result(output: str) -> dict[str, Any] | None:
         if line.startswith(MARK):
             try:
                 result = json.loads(line.removeprefix(MARK))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 result = None
             is_object = isinstance(result, dict)
             return (

@@ -12,8 +12,6 @@ If the variable `kubeforge_records` names a directory, each task appends its fir
 is named after the machine. `remote/drift.py` can repeat those calls without Ansible.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

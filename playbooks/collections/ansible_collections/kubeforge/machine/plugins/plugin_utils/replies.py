@@ -10,8 +10,6 @@ its elements, a dict with the shapes of its fields, or a `Map`. A list has scala
 `kubeforge` loads this file too, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ This is only an optimization. Without the broker or its response, a request uses
 also reports errors. Tasks are idempotent, so repeating one after a lost response is safe.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

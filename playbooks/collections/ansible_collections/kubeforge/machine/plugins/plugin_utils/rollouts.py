@@ -8,8 +8,6 @@ The variable `kubeforge_rollout` selects the `step`; without it, changes are app
 * `apply`: one wave of machines. Changes are recorded in an undo log, and validated before a restart.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ansible.errors import AnsibleActionFail

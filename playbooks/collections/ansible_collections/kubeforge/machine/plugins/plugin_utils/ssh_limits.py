@@ -4,8 +4,6 @@ The connection buffers all output and waits without a deadline, so one machine c
 memory or hold a run forever. It has no setting for either, so its module gets a `Popen` that has the limits.
 """
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import math

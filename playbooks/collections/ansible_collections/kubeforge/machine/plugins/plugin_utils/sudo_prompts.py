@@ -4,8 +4,6 @@ Ansible sends the password only after a line that starts with the prompt that it
 `[sudo: PROMPT] Password: ` instead, so both would wait until Ansible reports the machine as unreachable.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -3,8 +3,6 @@
 Ansible wraps each of a task's hundreds of variables for every expression that it evaluates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ one runs at a time, and it yields while it sleeps or waits for a machine. All ot
 unless their condition skips them.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

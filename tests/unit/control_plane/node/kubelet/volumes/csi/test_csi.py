@@ -1,7 +1,5 @@
 """The requests to a CSI driver, the paths of its volumes, and what is reported to the cluster."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """fsGroup is applied to a CSI volume before a pod starts, and never while the volume is in use."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: kubernetes test/e2e/storage/csimock (csi_node_stage_error_cases.go, csi_volume_expansion.go).
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any, cast

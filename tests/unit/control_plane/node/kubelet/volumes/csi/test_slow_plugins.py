@@ -1,7 +1,5 @@
 """A plugin or a volume that does not respond holds up no other."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The commands that a node runs for NFS and iSCSI volumes. A directory stands in for its files."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
