@@ -38,7 +38,5 @@ def build_collection_archive(target: Path) -> Path:
     return target / f"kubeforge-machine-{__version__}.tar.gz"
 
 
-build = build_collection_archive  # The released name.
-
 if __name__ == "__main__":
     print(build_collection_archive(Path(sys.argv[1] if len(sys.argv) > 1 else "dist")))

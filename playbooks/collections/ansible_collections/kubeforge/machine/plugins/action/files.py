@@ -150,7 +150,3 @@ class ActionModule(RolloutAction):
         if attribute_text:
             diffs.append({"prepared": attribute_text})
         return diffs
-
-
-# Names from earlier releases.
-spread = expand_file_names

@@ -49,7 +49,3 @@ class ActionModule(RemoteAction):
             return self.remote({"images": desired_images}, variables)
         finally:
             self._remove_tmp_path(directory)
-
-
-# Names from earlier releases.
-digests = archive_digests

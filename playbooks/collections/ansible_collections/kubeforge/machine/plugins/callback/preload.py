@@ -77,7 +77,3 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         gc.enable()
         idle.sleep_until_results()
         threads.enable_threaded_workers()
-
-
-# Names from earlier releases.
-keep_templates = cache_compiled_templates

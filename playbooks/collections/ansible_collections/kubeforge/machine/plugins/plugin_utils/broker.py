@@ -100,11 +100,6 @@ class Machine:
             process.kill()
             process.wait()
 
-    # Names from earlier releases.
-    answer = exchange_with_process
-    ask = send_request
-    end = stop_process
-
 
 def serve_client(client: socket.socket, machines: defaultdict[str, Machine]) -> None:
     """Answer one client."""
@@ -133,10 +128,6 @@ def main() -> None:
         machine.stop_process()
     os._exit(0)
 
-
-# Names from earlier releases.
-accept = accept_clients
-serve = serve_client
 
 if __name__ == "__main__":
     main()

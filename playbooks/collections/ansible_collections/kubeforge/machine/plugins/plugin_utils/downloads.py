@@ -26,7 +26,3 @@ def trim_to_checksummed_content(path: Path, head: bytes, size: int, sha256: str)
                 file.write(chunk)
         file.truncate(size)
     return digest.hexdigest() == sha256
-
-
-# Names from earlier releases.
-trim = trim_to_checksummed_content

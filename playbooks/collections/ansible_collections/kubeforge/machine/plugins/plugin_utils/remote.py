@@ -26,15 +26,12 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils import (
     sudo_prompts,
     threads,
 )
-from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import PROGRAMS as PROGRAMS
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import (
     START,
     encode_request,
     parse_result,
-    program_sources,
     python_script,
 )
-from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import interpreter as interpreter
 
 _MAX_TEMPORARY_PATH_BYTES = 512
 
@@ -133,9 +130,3 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         }
         with open(f"{variables['kubeforge_records']}/{variables['inventory_hostname']}", "a") as file:
             file.write(f"{json.dumps(task_call, default=str)}\n")
-
-
-# Names from earlier releases.
-answer = parse_result
-request = encode_request
-sources = program_sources

@@ -73,8 +73,3 @@ def prefer_resident_process(connection: Any) -> Iterator[None]:
         yield
     finally:
         connection.exec_command = original_exec
-
-
-# Names from earlier releases.
-ask = send_to_resident_process
-preferred = prefer_resident_process

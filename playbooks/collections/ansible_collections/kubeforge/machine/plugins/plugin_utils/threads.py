@@ -126,10 +126,3 @@ def enable_threaded_workers() -> None:
     # With more machines than workers, a strategy would look for a free worker 10,000 times a second.
     time.sleep = lambda seconds: sleep(max(float(seconds), _SHORTEST_SLEEP_SECONDS))
     _acquire_turn()
-
-
-# Names from earlier releases.
-fits_a_thread = can_run_in_thread
-use = enable_threaded_workers
-wait_in = allow_other_threads_during_io
-waiting = allow_other_threads

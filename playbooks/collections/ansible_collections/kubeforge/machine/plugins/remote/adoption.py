@@ -253,10 +253,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
                 params["operation"]
             ](name, params)
     return {"changed": True}
-
-
-# Names from earlier releases.
-remove = uninstall_kubeforge
-restore = restore_component
-take = take_over_component
-wait = wait_for_component

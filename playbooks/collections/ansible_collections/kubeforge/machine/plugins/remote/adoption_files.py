@@ -130,10 +130,3 @@ def discard_saved_files(top: str = "") -> None:
     if is_saved(top):
         os.rename(top + ROOT, f"{top}{ROOT}.partial")
     safe_remove.remove_tree(f"{top}{ROOT}.partial")
-
-
-# Names from earlier releases.
-directories = saved_directory_attributes
-discard = discard_saved_files
-manifest = static_pod_manifest_path
-restore_rest = restore_shared_files

@@ -84,7 +84,3 @@ def with_credentials(name: str, argv: list[str]) -> Iterator[tuple[list[str], li
                 path = f"/run/credentials/{name}.service/{key}"
                 argv = [word.replace(path, f"/proc/self/fd/{copy.fileno()}") for word in argv]
         yield argv, descriptors
-
-
-# Names from earlier releases.
-of = read_unit_command

@@ -297,15 +297,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "abandon": abandon_lost_data,
     }[params["operation"]]
     return {"changed": params["operation"] != "save"} | operation(params)
-
-
-# Names from earlier releases.
-change = apply_key_changes
-change_etcd = write_changes_to_etcd
-change_sqlite = write_changes_to_sqlite
-inspect = inspect_restore_support
-places = live_and_staged_paths
-prepare = stage_restored_data
-save = save_snapshot
-switch = activate_staged_data
-transact = run_etcd_transaction

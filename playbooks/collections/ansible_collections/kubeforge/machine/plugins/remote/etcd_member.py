@@ -277,12 +277,3 @@ def is_removed(name: str, url: str, found: dict[str, list[dict[str, Any]]]) -> b
         for members in found.values()
     )
     return not is_member and has_quorum(list(found))
-
-
-# Names from earlier releases.
-add = add_member
-follow_address = update_peer_url
-in_url = bracket_ipv6
-set_aside = archive_removed_member_data
-views = member_lists_by_endpoint
-write_start = write_initial_cluster_env

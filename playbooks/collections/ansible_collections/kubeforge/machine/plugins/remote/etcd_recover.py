@@ -79,8 +79,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         backup = back_up_data_directory(params["data"])
         force_new_cluster(command.read_unit_command("etcd"))
     return {"changed": True, "kept": backup}
-
-
-# Names from earlier releases.
-is_alone = is_only_member
-keep_copy = back_up_data_directory

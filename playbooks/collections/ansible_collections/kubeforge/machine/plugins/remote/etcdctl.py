@@ -55,7 +55,3 @@ def _run_program(program: list[str], arguments: Sequence[str]) -> str:
         message = (process.stderr or process.stdout).strip().splitlines() or ["no reason given"]
         raise Failure(f"{os.path.basename(program[0])} {' '.join(arguments[:2])}: {message[-1]}")
     return process.stdout
-
-
-# Names from earlier releases.
-offline = run_etcdutl

@@ -133,9 +133,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         ],
     }
     return {"changed": False, "ansible_facts": {"kubeforge_machine": machine_facts}}
-
-
-# Names from earlier releases.
-memory = memory_bytes
-pythons = python_minor_versions
-resolver = pod_resolv_conf_path

@@ -134,12 +134,6 @@ class Changes:
                 path, content, mode=stat.S_IMODE(info.st_mode), owner=(info.st_uid, info.st_gid)
             )
 
-    # Names from earlier releases.
-    attribute = ensure_attributes
-    directory = ensure_directory
-    file = ensure_file
-    unknown = id_for_missing_name
-
 
 def affected_units(params: dict[str, Any]) -> list[str]:
     units = [match[1] for entry in params["files"] if (match := UNIT_FILE.search(entry["dest"]))]
@@ -257,7 +251,3 @@ def _write_files(params: dict[str, Any], changes: Changes) -> None:
             if existing_content != content:
                 managed_files.back_up_original_file(entry["dest"], existing_content)
         changes.ensure_file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
-
-
-# Names from earlier releases.
-apply = apply_file_changes

@@ -238,10 +238,3 @@ def restart_failure(name: str, what: str, began: float) -> Failure:
     journal_text = systemd.own_journal(name, time.monotonic() - began + 5) or systemd.journal(name)
     lines = journal_text.splitlines() or ["it has logged nothing"]
     return Failure("\n".join([f"{name} {what} with its new configuration: {lines[-1]}", *lines]))
-
-
-# Names from earlier releases.
-probe = probe_service
-unhealthy = restart_failure
-validate = validate_service_config
-wait = wait_until_healthy

@@ -48,7 +48,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         else {}
     )
     return {"changed": bool(imported_images), "imported": imported_images, "diff": diff}
-
-
-# Names from earlier releases.
-present = image_digests_by_name

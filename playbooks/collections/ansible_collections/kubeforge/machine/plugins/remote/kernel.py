@@ -128,13 +128,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             messages.append(f"{name}: {value}")
     diff = {"prepared": "".join(f"{message}\n" for message in messages)} if messages else {}
     return {"changed": bool(messages), "diff": diff, "warnings": warnings}
-
-
-# Names from earlier releases.
-change = write_and_record_sysctl
-load = load_module
-loaded = is_module_loaded
-originals = original_sysctls
-read = read_sysctl
-restore = restore_sysctls
-write = write_sysctl

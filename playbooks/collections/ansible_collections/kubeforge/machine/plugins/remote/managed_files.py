@@ -105,10 +105,3 @@ def disable_unit(name: str, root: str = ROOT) -> None:
             os.unlink(link)
             with contextlib.suppress(OSError):  # Other units have links there.
                 os.rmdir(os.path.dirname(link))
-
-
-# Names from earlier releases.
-keep_file = back_up_original_file
-note_service = record_preexisting_service
-services = preexisting_running_services
-written = find_managed_files

@@ -256,13 +256,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "versions": installed_packages,
         "diff": diff,
     }
-
-
-# Names from earlier releases.
-apt = run_apt_get
-displaced = conflicting_packages
-install_one_of_each = install_first_alternatives
-present = installed_versions
-record = record_installed_packages
-recover = finish_interrupted_transaction
-wait_for_lists = wait_for_apt_lists_lock

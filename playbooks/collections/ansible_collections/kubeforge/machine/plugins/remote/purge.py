@@ -103,7 +103,3 @@ class Marked:
     def __exit__(self, *_: object) -> None:
         if self._previously_removable:
             _run("apt-mark", "auto", *self._previously_removable)
-
-
-# Names from earlier releases.
-removable = autoremovable_packages

@@ -72,8 +72,3 @@ def wait_for_units(params: dict[str, Any]) -> None:
         start_time = time.monotonic()
         states = systemd.show_all(inactive_units)
         cost = time.monotonic() - start_time
-
-
-# Names from earlier releases.
-hopeless = should_stop_waiting
-wait = wait_for_units

@@ -137,15 +137,3 @@ def referenced_service_directories(root: str = ROOT) -> set[str]:
     directory = f"{root}/releases"
     names = os.listdir(directory) if os.path.isdir(directory) else []
     return {os.path.realpath(link) for name in names if os.path.islink(link := f"{directory}/{name}/venv")}
-
-
-# Names from earlier releases.
-copy = copy_file
-current = current_release
-files = release_file_paths
-forget = delete_saved_releases
-keep = save_release
-kept = saved_release_names
-note = write_identity
-read = read_identity
-trees = referenced_service_directories

@@ -444,12 +444,3 @@ def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
     systemd.systemctl("reset-failed")
     for name in sorted(owners.running):
         systemd.systemctl("restart", name)
-
-
-# Names from earlier releases.
-empty = remove_path_or_contents
-in_use = is_unit_active_or_enabled
-kill = kill_processes
-leave_containerd = clean_up_shared_containerd
-resolved = resolve_path_prefix
-shims = containerd_shim_pids

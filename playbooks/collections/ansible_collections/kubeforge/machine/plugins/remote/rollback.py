@@ -180,12 +180,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         releases.write_identity(releases.read_identity() | {"release": name})
         releases.delete_saved_releases(name)
     return {"changed": True, "release": name, "diff": {"prepared": f"release {current_release} -> {name}\n"}}
-
-
-# Names from earlier releases.
-differs = differs_from_saved_copy
-read = read_text_or_empty
-remove = remove_newer_release_files
-restart = restart_unit_if_changed
-restore = restore_saved_files
-with_encryption = with_current_encryption_flags

@@ -108,8 +108,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "installed": list(missing_packages),
         "diff": {"prepared": lines} if lines else {},
     }
-
-
-# Names from earlier releases.
-prune = prune_unused_versions
-references = collect_directory_references

@@ -117,8 +117,3 @@ def recent_output(name: str, seconds: float) -> str:
 def own_journal(name: str, seconds: float) -> str:
     """Return the last lines of `recent_output`."""
     return readable_lines(recent_output(name, seconds), 15)
-
-
-# Names from earlier releases.
-happened_at = unit_event_time
-properties = parse_unit_properties

@@ -111,10 +111,3 @@ def restore_files() -> list[str]:
         elif os.path.exists(path):
             os.unlink(path)
     return paths
-
-
-# Names from earlier releases.
-content_of = read_file_if_exists
-forget = discard_undo_log
-locked = rollout_lock
-saved = backup_path

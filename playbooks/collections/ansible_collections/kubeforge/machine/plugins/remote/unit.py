@@ -213,15 +213,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         apply_unit_actions(params, actions, properties)
     diff = {"prepared": "".join(f"{name}: {action}\n" for action in actions)} if actions else {}
     return {"changed": bool(actions), "actions": actions, "diff": diff}
-
-
-# Names from earlier releases.
-act = apply_unit_actions
-for_itself = with_per_unit_daemon_reload
-newest = latest_mtime
-outdated = needs_daemon_reload
-own_drop_ins = drop_ins_on_disk
-plan = plan_unit_actions
-renewal = needed_restart_or_reload
-roll = restart_in_rollout
-shadowed = overrides_packaged_unit

@@ -104,11 +104,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         else {}
     )
     return {"changed": bool(updated_packages), "updated": updated_packages, "diff": diff}
-
-
-# Names from earlier releases.
-chosen = updatable_packages
-installed = installed_packages
-outdated = parse_upgradable_packages
-restart = restart_unit
-restarts = units_to_restart

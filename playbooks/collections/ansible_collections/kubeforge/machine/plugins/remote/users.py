@@ -71,8 +71,3 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     created_names = [command[-1] for command in commands]
     diff = {"prepared": "".join(f"user {name}: created\n" for name in created_names)} if created_names else {}
     return {"changed": bool(commands), "created": created_names, "diff": diff}
-
-
-# Names from earlier releases.
-call = run_passwd_command
-members = list_group_members
