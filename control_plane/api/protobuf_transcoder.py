@@ -10,7 +10,7 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
-from control_plane.api import memo, projection, protobuf_encoder, protobuf_native, protobuf_table, schema
+from control_plane.api import projection, protobuf_encoder, protobuf_native, protobuf_table
 from control_plane.api.protobuf_encoder import Encode
 
 type Transcode = Callable[[bytes], bytes]
@@ -56,43 +56,3 @@ def _compile_layout(layout: protobuf_table.Layout) -> tuple[dict[str, Any], Enco
     return dict.fromkeys(protobuf_table.field_names(layout), Any), protobuf_encoder.layout_encoder(
         layout, False
     )
-
-
-# -- names of 0.4.0 that KubeForge no longer uses
-
-CACHE_BYTES: Final = 1 << 20
-
-
-def _compile_field(field_number: int, type_: schema.Type) -> tuple[Any, Encode]:
-    return Any, protobuf_encoder.field_encoder(field_number, type_, False)
-
-
-class _FragmentCache:
-    """Caches encoded fields by their JSON text, up to `CACHE_BYTES`."""
-
-    def __init__(self) -> None:
-        self.field_caches: list[dict[bytes, bytes]] = []
-        self.size_bytes = 0
-
-    def cached_encoder(self, encode: Encode) -> Encode:
-        encoded_by_json: dict[bytes, bytes] = {}
-        self.field_caches.append(encoded_by_json)
-
-        def encode_cached(raw: msgspec.Raw) -> bytes:
-            if (data := encoded_by_json.get(text := bytes(raw))) is None:
-                if self.size_bytes > CACHE_BYTES:
-                    self.cache_clear()
-                value = msgspec.json.decode(text)
-                data = encoded_by_json[text] = b"" if value is None else encode(value)
-                self.size_bytes += len(text) + len(data)
-            return data
-
-        return encode_cached
-
-    def cache_clear(self) -> None:
-        self.size_bytes = 0
-        for encoded_by_json in self.field_caches:
-            encoded_by_json.clear()
-
-
-fragment_cache: Final = memo.register_cache(_FragmentCache())

@@ -28,7 +28,6 @@ _DNS1035_LABEL: Final = "[a-z]([-a-z0-9]*[a-z0-9])?"
 _QUALIFIED_NAME: Final = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]"
 _LABEL_VALUE: Final = "(" + _QUALIFIED_NAME + ")?"
 _C_IDENTIFIER: Final = "[A-Za-z_][A-Za-z0-9_]*"
-_ENV_VAR: Final = "[-._a-zA-Z][-._a-zA-Z0-9]*"
 _CONFIG_KEY: Final = "[-._a-zA-Z0-9]+"
 _HTTP_HEADER: Final = "[-A-Za-z0-9]+"
 _PERCENT: Final = "[0-9]+%"
@@ -51,10 +50,6 @@ _DNS1035_MESSAGE: Final = (
     "a DNS-1035 label must consist of lower case alphanumeric characters or '-', "
     "start with an alphabetic character, and end with an alphanumeric character"
 )
-_ENV_VAR_MESSAGE: Final = (
-    "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', "
-    "and must not start with a digit"
-)
 _C_IDENTIFIER_MESSAGE: Final = (
     "a valid C identifier must start with alphabetic character or '_', "
     "followed by a string of alphanumeric characters or '_'"
@@ -63,7 +58,7 @@ _COMPILED_PATTERNS: Final = {
     pattern: re.compile(pattern)
     for pattern in (
         _DNS1123_LABEL, _DNS1123_SUBDOMAIN, _DNS1035_LABEL, _QUALIFIED_NAME, _LABEL_VALUE, _C_IDENTIFIER,
-        _ENV_VAR, _CONFIG_KEY, _HTTP_HEADER, _PERCENT, _HTTP_PATH, _WILDCARD, _UNDERSCORE_SUBDOMAIN,
+        _CONFIG_KEY, _HTTP_HEADER, _PERCENT, _HTTP_PATH, _WILDCARD, _UNDERSCORE_SUBDOMAIN,
     )
 }  # fmt: skip
 #: The matcher needs time and memory for each label of these patterns, and a valid name has 253 characters.
@@ -214,16 +209,6 @@ def is_wildcard_dns1123_subdomain(text: str) -> list[str]:
     return errors
 
 
-def is_fully_qualified_name(text: str) -> list[str]:
-    """A domain name with at least two labels."""
-    if not text:
-        return [empty_error()]
-    errors = is_dns1123_subdomain(text)
-    if errors:
-        return errors
-    return [] if "." in text else ["should be a domain with at least two segments separated by dots"]
-
-
 def is_fully_qualified_domain_name(text: str) -> list[str]:
     """A domain name with at least two labels, which may end in a dot; each label is checked by itself."""
     if not text:
@@ -237,19 +222,6 @@ def is_fully_qualified_domain_name(text: str) -> list[str]:
     return [message for label in name.split(".") for message in is_dns1123_label(label)]
 
 
-def is_domain_prefixed_path(text: str) -> list[str]:
-    """Validates a name like `example.com/path`, as used by finalizers and signers."""
-    if not text:
-        return [empty_error()]
-    host, slash, path = text.partition("/")
-    if not slash or not host or not path:
-        return ['must be a domain-prefixed path (such as "acme.io/foo")']
-    errors = [f"host part {message}" for message in is_dns1123_subdomain(host)]
-    if not _matches_pattern(_HTTP_PATH, path):
-        errors.append(regex_error("Invalid path", _HTTP_PATH))
-    return errors
-
-
 def is_http_path(text: str) -> list[str]:
     return [] if _matches_pattern(_HTTP_PATH, text) else [regex_error("Invalid path", _HTTP_PATH)]
 
@@ -258,13 +230,6 @@ def is_c_identifier(text: str) -> list[str]:
     if _matches_pattern(_C_IDENTIFIER, text):
         return []
     return [regex_error(_C_IDENTIFIER_MESSAGE, _C_IDENTIFIER, "my_name", "MY_NAME", "MyName")]
-
-
-def is_env_var_name(text: str) -> list[str]:
-    errors = []
-    if not _matches_pattern(_ENV_VAR, text):
-        errors.append(regex_error(_ENV_VAR_MESSAGE, _ENV_VAR, "my.env-name", "MY_ENV.NAME", "MyEnvName1"))
-    return errors + _chdir_prefix_errors(text)
 
 
 def is_relaxed_env_var_name(text: str) -> list[str]:

@@ -9,8 +9,6 @@ from typing import Final
 from prometheus_client import Gauge
 
 from control_plane.client.informer import Informer
-from control_plane.lib.metrics.rest_client import REQUEST_SECONDS as REQUEST_SECONDS
-from control_plane.lib.metrics.rest_client import REQUESTS as REQUESTS
 from control_plane.lib.metrics.rest_client import observe_request as observe_request
 from control_plane.lib.metrics.workqueue import QueueMetrics as QueueMetrics
 

@@ -134,11 +134,6 @@ def unwrap_full_pod(cached_pod: v1.Pod) -> v1.Pod:
     return fields.get(_FULL_POD_KEY) or cached_pod
 
 
-def _lowercase_keys(response: Mapping[str, Any]) -> dict[str, Any]:
-    """Kept for its released name. Responses are read by ``extender_responses``."""
-    return {key.lower(): value for key, value in response.items()}
-
-
 class Extender:
     """The HTTP client for one extender."""
 

@@ -19,14 +19,13 @@ from control_plane.api.meta import labels_of, name_of
 from control_plane.api.selectors import LabelSelector
 from control_plane.scheduler.pod_info import PodInfo, Port, Term
 from control_plane.scheduler.requests import MAX_AMOUNT, parse_amount
-from control_plane.scheduler.resource_columns import BASE_RESOURCES, ResourceColumns
+from control_plane.scheduler.resource_columns import ResourceColumns
 
 Mask = NDArray[np.bool_]
 Ints = NDArray[np.int64]
 #: The rows that a filter rejects, by reason.
 type Reasons = dict[str, Mask]
 
-_BASE_RESOURCES = BASE_RESOURCES
 _INITIAL_ROWS = 64
 _IMAGE_PRUNE_THRESHOLD = 20_000
 _MAX_COLUMNS = 200

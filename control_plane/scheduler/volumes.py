@@ -25,9 +25,7 @@ from control_plane.api.meta import (
 from control_plane.scheduler import storage_capacity
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.pod_info import PodInfo
-from control_plane.scheduler.volume_topology import node_affinity_mask as node_affinity_mask
-from control_plane.scheduler.volume_topology import selector_mask as selector_mask
-from control_plane.scheduler.volume_topology import topology_mask as topology_mask
+from control_plane.scheduler.volume_topology import node_affinity_mask, topology_mask
 
 
 def _lookup_nothing(name: str, namespace: str = "") -> Object | None:

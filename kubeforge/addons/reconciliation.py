@@ -84,10 +84,6 @@ def run(
     )
 
 
-translate_api_errors = functools.partial(api_session.explaining_errors, doing="add-ons")
-"""A released name."""
-
-
 class _AddonReconciler:
     def __init__(
         self, api: rest.Client, helm: helm_commands.Helm, addons: Sequence[sources.Addon], progress: Progress

@@ -148,22 +148,6 @@ def revision_after_restore() -> int:
     return int(time.time()) * 10_000
 
 
-def restore_datastore(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    data: Path,
-    changes: Mapping[str, bytes | None],
-    progress: Progress,
-) -> None:
-    """Restore the snapshot `data` with `changes` applied, and restart services that cache the old state.
-
-    Raises: errors.ConvergeError. A repeated run starts over.
-    """
-    replace_data(inventory, state, data, changes, progress)
-    names = [machine.name for machine in inventory.machines]
-    resume_services(inventory, state, names, names, progress)
-
-
 def replace_data(
     inventory: model.Inventory,
     state: states.ClusterState,

@@ -10,13 +10,9 @@ from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.commands import pipeline, rotation
-from kubeforge.commands.rotation import CA_PATHS as CA_PATHS
-from kubeforge.commands.rotation import ROTATION_TARGETS as ROTATION_TARGETS
+from kubeforge.commands.rotation import CA_PATHS, ROTATION_TARGETS
 from kubeforge.inventory import model
 from kubeforge.pki import custom_ca
-
-_roll_out_new_keys = rotation._roll_out_new_keys
-"""A released name."""
 
 
 def rotate(

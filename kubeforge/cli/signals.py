@@ -7,9 +7,6 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import TYPE_CHECKING
 
-from kubeforge.cli.error_reporting import console as console
-from kubeforge.cli.error_reporting import stderr as stderr
-
 if TYPE_CHECKING:
     pass
 

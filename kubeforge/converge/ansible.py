@@ -248,9 +248,6 @@ def log_event(log: TextIO, event: events.Event) -> None:
                 log.write(f"RECAP {name}: {' '.join(f'{key}={value}' for key, value in counts.items())}\n")
 
 
-_log_event = log_event  # its name in earlier releases
-
-
 def _stop_process_group(process: subprocess.Popen[bytes]) -> None:
     """Stop the whole process group, so that no worker overlaps with the next run."""
     for signal_number in (signal.SIGINT, signal.SIGTERM):

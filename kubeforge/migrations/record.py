@@ -29,8 +29,3 @@ def write(state: states.ClusterState, record: Record | None) -> None:
 def describe(state: states.ClusterState) -> str:
     """Return a warning about an unfinished migration, or an empty string."""
     return "".join(map(str, journal.entries(state, journal.MIGRATION)))
-
-
-def require_finished(state: states.ClusterState) -> None:
-    """The released form of `journal.require_allowed`."""
-    journal.require_allowed(state, journal.CONVERGE)

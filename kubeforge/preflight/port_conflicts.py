@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from kubeforge.config import families
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
-from kubeforge.inventory.features.description import Binding as Binding
+from kubeforge.inventory.features.description import Binding
 from kubeforge.preflight import facts
 
 _ALL_ADDRESSES = ("", "*", "0.0.0.0", "::")

@@ -14,8 +14,6 @@ from kubeforge.workloads import cordons, drain
 
 DRAINED_ANNOTATION = cordons.ANNOTATION
 """Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
-API_OUTAGE_SECONDS = api_session.RETRY_SECONDS[api_session.Patience.LONG]
-"""A released name."""
 _UNCORDON_HINT = "drained nodes stay cordoned until you run the command again"
 
 
@@ -69,12 +67,6 @@ def uncordon_drained_nodes(
     return api_session.run(
         state, uncordon_annotated_nodes, hint=_UNCORDON_HINT, patience=api_session.Patience.LONG
     )
-
-
-async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
-    """The released form of `uncordon_nodes`."""
-    async with api_session.connect(state) as api:
-        await uncordon_nodes(api, names)
 
 
 async def uncordon_nodes(api: rest.Client, names: Collection[str]) -> None:

@@ -109,11 +109,6 @@ def secret_values(value: Any, *, is_secret: bool = False) -> Iterator[str]:
         yield str(value)
 
 
-def mask_unsafe_values(value: Any) -> Any:
-    """Returns data in which every value that is not known to be safe is replaced."""
-    return safe_values.Filter().filter_data(value)
-
-
 class Scrubber:
     """Removes the given secrets from text, also in their JSON, URL and base64 forms."""
 

@@ -4,10 +4,8 @@ Upstream's API server does not know these tokens, so users can also get client c
 revoke those, and their records only show that they exist.
 """
 
-import contextlib
 import datetime
 import secrets
-from collections.abc import AsyncIterator
 
 import msgspec
 
@@ -187,13 +185,3 @@ async def _delete_record(api: rest.Client, credential: Credential) -> None:
     except api_errors.StatusError as error:
         if not api_errors.is_not_found(error):
             raise
-
-
-@contextlib.asynccontextmanager
-async def admin_session(inventory: model.Inventory, state: states.ClusterState) -> AsyncIterator[rest.Client]:
-    """The released name of `api_session.session`.
-
-    Raises: errors.VerifyError if the API is unavailable or rejects a request.
-    """
-    async with api_session.session(state) as api:
-        yield api

@@ -20,8 +20,6 @@ from kubeforge.workloads import controllers, cordons, eviction, observed_pods, r
 type Progress = Callable[[str, str], None]
 TIMEOUT_SECONDS = eviction.STALL_SECONDS
 """How long a drain may make no progress."""
-POLL = eviction.POLL
-"""A released name."""
 MIGRATION_ANNOTATION = "kubeforge.io/migrating"
 """Marks the node that a migration is changing. Its value says what to do with the cordon at the end."""
 UNCORDON, KEEP_CORDON = "uncordon", "keep-cordon"
@@ -158,10 +156,6 @@ async def _get_node(api: rest.Client, name: str) -> Object | None:
 def needs_eviction(pod: Object) -> bool:
     """Return whether a pod must be evicted before its node is removed."""
     return not (controllers.is_static(pod) or controllers.is_finished(pod) or controllers.is_daemon(pod))
-
-
-_evict_pod = eviction.request_eviction
-"""A released name."""
 
 
 def list_node_members(state: states.ClusterState) -> dict[str, members.Member]:

@@ -11,7 +11,7 @@ import pytest
 from control_plane.api import certificate_names
 from control_plane.api.node_storage import DRIVER
 from control_plane.lib.gateway import ingress
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.objects import builtin_objects
 from kubeforge.users import tokens
 from tests.e2e.cluster import kubectl_path
@@ -229,7 +229,7 @@ def test_user_gets_a_certificate_instead_of_a_token(cluster, tmp_path):
     assert "ana" in identity and "[dev ops system:authenticated]" in identity
 
     async def revoke():
-        async with tokens.admin_session(cluster.inventory, cluster.state) as api:
+        async with api_session.session(cluster.state) as api:
             return await tokens.revoke_credentials(api, "ana", now), await tokens.list_credentials(api, now)
 
     count, (credential,) = asyncio.run(revoke())

@@ -9,7 +9,6 @@ from prometheus_client import REGISTRY
 from prometheus_client.core import Metric
 
 from control_plane.lib.metrics.histogram import Histogram, LabeledHistograms
-from control_plane.lib.metrics.histogram import cumulative_buckets as cumulative_buckets
 
 BUCKETS = (0.005, 0.025, 0.1, 0.5, 1.0, 2.5)
 

@@ -78,10 +78,6 @@ class Converter(Protocol):
         """
 
 
-def version_of(obj: Object) -> str:
-    return str(obj.get("apiVersion") or "").rpartition("/")[2]
-
-
 def convert_without_webhook(obj: Object, api_version: str, compiled: CompiledSchema) -> None:
     """Converts an object without a webhook, by setting its apiVersion and pruning it."""
     obj["apiVersion"] = api_version

@@ -13,8 +13,6 @@ from control_plane.apiserver.authentication import interface
 from control_plane.lib.metrics.histogram import Histogram, HistogramFamily
 from control_plane.lib.tls import chain_verification, client_users
 
-CREDENTIAL_ID = client_users.CREDENTIAL_ID
-
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 _BUCKET_BOUNDS = (
     *(0, 30 * _MINUTE, _HOUR, 2 * _HOUR, 6 * _HOUR, 12 * _HOUR),

@@ -234,9 +234,6 @@ def pod_resource_claims(pod: Object) -> Iterator[str]:
         yield extended_claim_name
 
 
-_env_reference_names = pod_references.env_reference_names  # The table of released names refers to it.
-
-
 def volume_secrets(spec: Any) -> Iterator[tuple[str, str]]:
     """(namespace, name) of the secrets of a claimed persistent volume that a kubelet reads."""
     if (spec.get("csi") or {}).get("driver") == node_storage.DRIVER:

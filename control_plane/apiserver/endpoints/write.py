@@ -11,7 +11,7 @@ import re
 
 import msgspec
 
-from control_plane.api import errors, limits, meta
+from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
@@ -24,7 +24,6 @@ from control_plane.apiserver.registry.interface import Reply, UpdateTransform, V
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry, ValueTooLarge
 
-BODY_LIMIT = limits.BODY_BYTES
 _MESSAGE_PREFIX = re.compile(
     r"\S+ in version \"[^\"]*\" cannot be handled as a \S+: "
     r"|the object provided is unrecognized \(must be of type \S+\): "

@@ -28,7 +28,6 @@ from control_plane.cloud_controller_manager.interface import (
 log = logging.getLogger(__name__)
 
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
-EXCLUDED = load_balancer_exclusion.LABEL
 _TO_BE_DELETED = "ToBeDeletedByClusterAutoscaler"
 _UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 #: Node changes come in bursts, so load balancer updates are batched.

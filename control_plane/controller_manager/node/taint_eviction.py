@@ -14,13 +14,11 @@ from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     ObjectKey,
     format_time,
-    get_condition,
     is_condition_true,
     is_deleting,
     key_of,
     metadata,
     name_of,
-    parse_time,
 )
 from control_plane.api.resources import NODES, PODS
 from control_plane.api.tolerations import tolerates_taint
@@ -48,19 +46,6 @@ def min_toleration_seconds(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | N
         if (seconds := toleration.get("tolerationSeconds")) is not None:
             periods.append(float(max(seconds, 0)))
     return min(periods, default=None)
-
-
-def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
-    """Returns when the pod was first exposed to the taints, going by the objects' timestamps.
-
-    Evictions do not depend on it. The result is None if no taint has ``timeAdded``.
-    """
-    added_times = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
-    if not added_times:
-        return None
-    scheduled_condition = get_condition(pod, "PodScheduled") or {}
-    bound_at = scheduled_condition.get("lastTransitionTime") or metadata(pod).get("creationTimestamp")
-    return max(min(added_times), parse_time(bound_at)) if bound_at else min(added_times)
 
 
 def seconds_until_eviction(

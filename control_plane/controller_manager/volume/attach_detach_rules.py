@@ -3,7 +3,6 @@
 Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach (reconciler, util), pkg/volume/util/util.go.
 """
 
-import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -19,23 +18,11 @@ from control_plane.api.meta import (
 MAX_WAIT_FOR_UNMOUNT: Final = 360.0
 _MANAGED: Final = "volumes.kubernetes.io/controller-managed-attach-detach"
 _OUT_OF_SERVICE: Final = "node.kubernetes.io/out-of-service"
-_ATTACHMENT_NAME: Final = re.compile("csi-[0-9a-f]{64}")
-
-
-def needs_attaching(volume: v1.PersistentVolume, driver: v1.CSIDriver | None) -> bool:
-    """Returns whether a PV must be attached. Without a CSIDriver object, every CSI volume must."""
-    attach_required = ((driver or {}).get("spec") or {}).get("attachRequired")
-    return bool(volume["spec"].get("csi")) and attach_required is not False
 
 
 def unique_volume_name(volume: v1.PersistentVolume) -> str:
     source = volume["spec"]["csi"]
     return volume_names.unique_volume_name(source["driver"], source["volumeHandle"])
-
-
-def new_attachment(volume: v1.PersistentVolume, node: str) -> v1.VolumeAttachment:
-    source = volume["spec"]["csi"]
-    return attachment_for_handle(source["driver"], source["volumeHandle"], name_of(volume), node)
 
 
 def attachment_for_handle(driver: str, handle: str, pv_name: str, node: str) -> v1.VolumeAttachment:
@@ -45,11 +32,6 @@ def attachment_for_handle(driver: str, handle: str, pv_name: str, node: str) -> 
         "metadata": {"name": volume_names.attachment_name(driver, handle, node)},
         "spec": {"attacher": driver, "nodeName": node, "source": {"persistentVolumeName": pv_name}},
     }
-
-
-def is_controller_created(attachment: v1.VolumeAttachment) -> bool:
-    """Returns whether an attach/detach controller created the attachment, rather than another tool."""
-    return _ATTACHMENT_NAME.fullmatch(name_of(attachment)) is not None
 
 
 def is_attached(attachment: v1.VolumeAttachment) -> bool:

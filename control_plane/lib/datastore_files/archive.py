@@ -119,15 +119,6 @@ def _sha256(file: IO[bytes]) -> str:
     return total.hexdigest()
 
 
-def has_keys(path: Path) -> bool:
-    """Whether a file is a backup that contains the encryption keys of its Secrets."""
-    try:
-        with tarfile.open(path, mode="r:") as tar:
-            return _KEYS in tar.getnames()
-    except OSError, tarfile.TarError:
-        return False
-
-
 def scratch_directory() -> str:
     """Returns a directory for large temporary files. /tmp is avoided because it may be a tmpfs."""
     return os.environ.get("TMPDIR") or "/var/tmp"

@@ -29,13 +29,14 @@ from control_plane.lib.gateway import (
 from control_plane.lib.gateway import hosts as host_names
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.ingress_backends import RESTRICTION_REASON
-from control_plane.lib.gateway.ingress_selection import LEGACY_CLASS_ANNOTATION as LEGACY_CLASS_ANNOTATION
 from control_plane.lib.gateway.ingress_selection import Cluster as Cluster
 from control_plane.lib.gateway.ingress_selection import all_secrets as all_secrets
-from control_plane.lib.gateway.ingress_selection import host_paths, rule_hosts
+from control_plane.lib.gateway.ingress_selection import (
+    host_paths,
+    rule_hosts,
+)
 from control_plane.lib.gateway.ingress_selection import ingress_class_name as ingress_class_name
 from control_plane.lib.gateway.ingress_selection import managed_ingresses as managed_ingresses
-from control_plane.lib.gateway.ingress_selection import referenced_secrets as referenced_secrets
 from control_plane.lib.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site, certificate_name
 from control_plane.lib.gateway.nginx import directives, options
 
@@ -45,8 +46,6 @@ CONTROLLER = ingress_classes.CONTROLLER
 CLASS = "kubeforge"
 NGINX = "nginx"
 ALSO_SERVES = ingress_classes.ALSO_SERVES
-REDIRECT = ingress_tls.REDIRECT
-NO_ENDPOINTS_BACKEND = ingress_backends.NO_ENDPOINTS_BACKEND
 
 
 def _path_key(ingress: Object, host: str, path: Object) -> tuple[str, ...]:

@@ -273,9 +273,6 @@ def listener_hostname(spec: Object) -> str:
     return str(spec.get("hostname") or ANY).lower()
 
 
-_listener_hostname = listener_hostname  # The table of released names refers to it.
-
-
 def _tls_mode(spec: Object) -> str:
     if spec["protocol"] == "HTTPS":
         return "Terminate"

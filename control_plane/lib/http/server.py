@@ -37,10 +37,6 @@ LARGE_REQUESTS = 64
 REQUEST_TIMEOUT = 30.0
 #: The seconds after which a client that reads nothing of a streamed response is dropped.
 STALL_TIMEOUT = 4 * 3600.0
-# The core's limits.
-HEAD_LIMIT = messages.HEADER_LIMIT
-PIPELINE_LIMIT = limits.PIPELINED_REQUESTS
-HANDSHAKE_TIMEOUT = acceptor.HANDSHAKE_TIMEOUT
 _FLUSH_INTERVAL = 0.05
 #: The core's small buffer suits thousands of watches, but makes `kubectl cp` pause after every write.
 _UPGRADED_WRITE_BUFFER = 1 << 19
@@ -114,11 +110,6 @@ def json_response(body: Any, status: int = 200, headers: Iterable[tuple[str, str
 
 
 type Handler = Callable[[Request], Awaitable[Response]]
-
-
-def listen_host(host: str) -> str | None:
-    """Returns the host for ``create_server``, which would treat ``::`` as IPv6 only."""
-    return None if host == "::" else host
 
 
 def _bind(host: str, port: int, *, shared: bool) -> list[socket.socket]:

@@ -4,8 +4,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from control_plane.lib.gateway.model import Plan
-from control_plane.node.gateway.ingress_certificates import SELF_SIGNED as SELF_SIGNED
-from control_plane.node.gateway.ingress_certificates import crt_list_entries as crt_list_entries
 
 PASSTHROUGH_MAP = "passthrough.map"
 

@@ -13,9 +13,8 @@ import msgspec
 from control_plane.api import meta, v1, validation_names
 from control_plane.node.kubelet import limits, pod_util, resource_conversion, variable_expansion
 from control_plane.node.kubelet.downward_api import DownwardApiValues as DownwardApiValues
-from control_plane.node.kubelet.downward_api import resolve_field_ref as resolve_field_ref
-from control_plane.node.kubelet.downward_api import resolve_resource_field_ref as resolve_resource_field_ref
-from control_plane.node.kubelet.environment_errors import ContainerEnvError as ContainerEnvError
+from control_plane.node.kubelet.downward_api import resolve_field_ref, resolve_resource_field_ref
+from control_plane.node.kubelet.environment_errors import ContainerEnvError
 from control_plane.node.kubelet.service_links import service_environment
 
 

@@ -12,7 +12,7 @@ from prometheus_client import REGISTRY
 from control_plane import GIT_VERSION
 from control_plane.api import node_addresses
 from control_plane.api.meta import Object, labels_of, name_of, namespace_of
-from control_plane.api.name_servers import parse_server as parse_server
+from control_plane.api.name_servers import parse_server
 from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.informer import SharedInformerFactory

@@ -32,11 +32,10 @@ from kubeforge.destruction import losses
 from kubeforge.destruction import machines as destruction
 from kubeforge.effects.model import Disruption
 from kubeforge.images import loading as images
-from kubeforge.inventory import clouds, connection, members
+from kubeforge.inventory import clouds, connection
 from kubeforge.inventory import model as inventories
 from kubeforge.inventory.features import network as network_features
 from kubeforge.membership import recognition
-from kubeforge.membership import removal_plan as changes
 from kubeforge.migrations import record, schedule
 from kubeforge.objects import builtin_objects
 from kubeforge.pki import issuing as pki
@@ -170,21 +169,6 @@ def dns_warnings(inventory: inventories.Inventory, state: states.ClusterState) -
                 )
             )
     return ()
-
-
-def plan_departures(inventory: inventories.Inventory, state: states.ClusterState) -> list[model.Item]:
-    """Return which machines would leave the cluster.
-
-    Raises: errors.ConfigError if removing them is invalid.
-    """
-    current_members = members.read(state)
-    if problems := changes.removal_problems(inventory, current_members):
-        raise errors.ConfigError(problems)
-    leaving_members = changes.find_removals(inventory, current_members).all_members
-    return [
-        model.Item(kind="machine", text=f"{member.name} {changes.describe_removal(member, inventory)}")
-        for member in leaving_members
-    ]
 
 
 @contextlib.contextmanager

@@ -391,8 +391,8 @@ const uid = (pod) => pod.uid;
 
 let page = "", refresh = () => {};
 
-// The page in the URL's fragment. `#upkeep` is the earlier name of `#maintenance`, kept for bookmarks.
-const requested = () => (location.hash === "#upkeep" ? "maintenance" : location.hash.slice(1));
+// The page in the URL's fragment.
+const requested = () => location.hash.slice(1);
 
 function redraw() {
   const wanted = requested();

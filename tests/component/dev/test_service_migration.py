@@ -12,11 +12,11 @@ from control_plane.api import address_reassignment, meta
 from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS, SERVICES
 from control_plane.client import rest
-from kubeforge import errors, progress
+from kubeforge import api_session, errors, progress
 from kubeforge.config import families
 from kubeforge.dev import launch
 from kubeforge.migrations import interface, kinds, service_moves
-from kubeforge.objects import admin_client, applying, manifests, pruning
+from kubeforge.objects import applying, manifests, pruning
 from kubeforge.objects.service_ips import detour
 from kubeforge.state import local as states
 from kubeforge.workloads import controllers, eviction, recovery
@@ -95,7 +95,7 @@ class Site:
 
     def call(self, request):
         async def call():
-            async with admin_client.client(self.state) as api:
+            async with api_session.connect(self.state) as api:
                 return await request(api)
 
         return asyncio.run(call())

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 
 import pytest
 
+from control_plane.api import limits
 from control_plane.lib.http import client as http_client
 from control_plane.lib.http import server as http
 from control_plane.lib.http.client import ConnectionBroken, Pool
@@ -329,8 +330,8 @@ async def test_client_rejects_oversized_header_early(start: bytes) -> None:
 
 async def test_flood_of_pipelined_requests_is_not_queued() -> None:
     async with run_server(echo) as (_, _, port), asyncio.timeout(20):
-        received = await send_raw(port, b"GET / HTTP/1.1\r\n\r\n" * 2 * http.PIPELINE_LIMIT)
-    assert received.count(b"200 OK") < http.PIPELINE_LIMIT
+        received = await send_raw(port, b"GET / HTTP/1.1\r\n\r\n" * 2 * limits.PIPELINED_REQUESTS)
+    assert received.count(b"200 OK") < limits.PIPELINED_REQUESTS
 
 
 async def test_idle_connections_do_not_lock_out_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:

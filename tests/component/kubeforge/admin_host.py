@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api.resources import NODES
 from control_plane.client.rest import Client
-from kubeforge.objects import admin_client
+from kubeforge import api_session
 from kubeforge.state import local as states
 
 
@@ -24,7 +24,7 @@ class AdminHost:
 
     def call_api[Answer](self, request: Callable[[Client], Awaitable[Answer]]) -> Answer:
         async def with_api() -> Answer:
-            async with admin_client.client(self.state) as api:
+            async with api_session.connect(self.state) as api:
                 return await request(api)
 
         return asyncio.run(with_api())

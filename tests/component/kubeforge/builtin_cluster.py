@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge import resources
+from kubeforge import api_session, resources
 from kubeforge.inventory import load, model
-from kubeforge.objects import admin_client, builtin_objects, manifests
+from kubeforge.objects import builtin_objects, manifests
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 
@@ -67,7 +67,7 @@ class Cluster:
         values = manifests.template_values(inventory, (state.pki_dir / "ca.crt").read_bytes(), "", "")
 
         async def install() -> None:
-            async with admin_client.client(state) as api:
+            async with api_session.connect(state) as api:
                 for obj in manifests.render(resources.path("templates/addons"), values):
                     resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
                     name, namespace = obj["metadata"]["name"], obj["metadata"].get("namespace", "")

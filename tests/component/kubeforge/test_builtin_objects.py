@@ -9,9 +9,9 @@ from unittest import mock
 import msgspec
 import pytest
 
-from kubeforge import errors, resources
+from kubeforge import api_session, errors, resources
 from kubeforge.membership import credentials
-from kubeforge.objects import admin_client, builtin_objects, creation_block, dns_handover, manifests, pruning
+from kubeforge.objects import builtin_objects, creation_block, dns_handover, manifests, pruning
 from kubeforge.pki import bootstrap_tokens
 from kubeforge.state import local as states
 from tests.component.kubeforge.builtin_cluster import Cluster
@@ -130,7 +130,7 @@ def test_only_recorded_objects_are_pruned(cluster: Cluster) -> None:
     )
 
     async def create() -> None:
-        async with admin_client.client(cluster.admin_host({})[1]) as api:
+        async with api_session.connect(cluster.admin_host({})[1]) as api:
             await builtin_objects.apply_object(api, retired, manager="kubeforge-builtin")
             await builtin_objects.apply_object(api, record)
 
@@ -264,7 +264,7 @@ def test_up_lifts_the_block_of_an_interrupted_down(cluster: Cluster) -> None:
     inventory, state = cluster.admin_host({})
 
     async def start_down() -> None:
-        async with admin_client.client(state) as api:
+        async with api_session.connect(state) as api:
             assert await creation_block.block_creation(api)
 
     asyncio.run(start_down())

@@ -157,7 +157,7 @@ async def test_dashboard_renders_thousand_pods_and_escapes_html(url: str, view: 
                 assert "20 of 20: insufficient CPU" in view.run("document.querySelector('main').textContent")
         view.press_key("1")
         view.wait("document.querySelector('nav [aria-current]').hash === '#overview'")
-        view.run("location.hash = 'upkeep'")  # the page's earlier name
+        view.run("location.hash = 'maintenance'")
         view.wait("document.querySelector('nav [aria-current]').hash === '#maintenance'")
         view.press_key("3")
         view.wait("document.querySelectorAll('tbody tr').length === 250")

@@ -9,12 +9,13 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubeforge import api_session
 from kubeforge.addons import dns_pods, report
 from kubeforge.commands.plan import preview as plan
 from kubeforge.config import network_plugins
 from kubeforge.dev import launch
 from kubeforge.migrations import interface, schedule
-from kubeforge.objects import admin_client, builtin_objects
+from kubeforge.objects import builtin_objects
 from kubeforge.state import identity
 from kubeforge.status import cluster_status
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
@@ -71,7 +72,7 @@ def _up(site: InventoryDirectory, plugin: str, **settings: Any) -> list[str]:
     site.settings = {**_BASE, "network": {"plugin": plugin}, **settings}
 
     async def apply() -> list[builtin_objects.Change]:
-        async with admin_client.client(site.state) as api:
+        async with api_session.connect(site.state) as api:
             return await builtin_objects._apply_objects(api, site.inventory(), site.state, "", dry_run=False)
 
     return [f"{one.action} {one.name}" for one in asyncio.run(apply()) if one.addon == "cluster-dns"]
@@ -113,7 +114,7 @@ def test_up_plan_and_status_name_the_policies_that_block_dns(
 ) -> None:
     def warnings() -> list[str]:
         async def ask() -> cluster_status.ApiStatus:
-            async with admin_client.client(site.state) as api:
+            async with api_session.connect(site.state) as api:
                 return await cluster_status._ask(api, site.inventory(), datetime.datetime.now(datetime.UTC))
 
         of_plan = plan.dns_warnings(site.inventory(), site.state)
@@ -158,7 +159,7 @@ def test_dns_pods_that_do_not_start_are_a_warning_that_names_the_image(site: Inv
         [warning] = _warnings(site, waits=False)
 
         async def status() -> str:
-            async with admin_client.client(site.state) as api:
+            async with api_session.connect(site.state) as api:
                 return (await report.addon_statuses(api, site.inventory()))[0].problem
 
         assert "Deployment kube-system/coredns" in asyncio.run(status())
@@ -175,7 +176,7 @@ def test_cluster_that_changes_to_calico_gets_dns_pods_first(site: InventoryDirec
     changes = [interface.Change(kind=name, old={name: "kubeforge"}, new={name: "calico"})]
 
     async def apply(inventory: Any) -> None:
-        async with admin_client.client(site.state) as api:
+        async with api_session.connect(site.state) as api:
             await builtin_objects._apply_objects(api, inventory, site.state, "", dry_run=False)
 
     asyncio.run(apply(schedule.with_old_values(wanted, changes)))

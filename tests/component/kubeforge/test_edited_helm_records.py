@@ -13,10 +13,9 @@ import msgspec
 import pytest
 
 from control_plane.api.resources import SECRETS, VALIDATING_ADMISSION_POLICIES
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.addons import applied_records, helm_commands, release_lock, report
 from kubeforge.dev import launch
-from kubeforge.objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 SHOP = {"name": "shop", "namespace": "default", "chart": {"name": "./chart"}}
@@ -41,7 +40,7 @@ def site(
 
 def call(site: InventoryDirectory, work: Callable[..., Any]) -> Any:
     async def run() -> Any:
-        async with admin_client.client(site.state) as api:
+        async with api_session.connect(site.state) as api:
             return await work(api)
 
     return asyncio.run(run())

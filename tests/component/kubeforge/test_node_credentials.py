@@ -11,13 +11,13 @@ import pytest
 import yaml
 
 from control_plane.lib.tls import certificate_files, certificates
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import load, members
 from kubeforge.inventory.features import table as features
 from kubeforge.membership import credentials
 from kubeforge.membership import removal as membership
-from kubeforge.objects import admin_client, revocation_record
+from kubeforge.objects import revocation_record
 from kubeforge.pki import issuing as pki
 from kubeforge.preflight import facts, kubelet_certificates
 from kubeforge.state import local as states
@@ -72,7 +72,7 @@ class Cluster:
 
     def synchronize(self) -> bool:
         async def run() -> bool:
-            async with admin_client.client(self.state) as api:
+            async with api_session.connect(self.state) as api:
                 return await revocation_record.synchronize(api, self.state)
 
         return asyncio.run(run())

@@ -5,7 +5,7 @@ import asyncio
 from aiohttp import test_utils, web
 
 from control_plane.client import config, rest
-from kubeforge.objects import admin_client
+from kubeforge import api_session
 
 
 async def test_up_waits_for_slow_apiserver_readyz_response(monkeypatch):
@@ -24,5 +24,5 @@ async def test_up_waits_for_slow_apiserver_readyz_response(monkeypatch):
         test_utils.RawTestServer(readyz) as server,
         rest.Client(config.ClientConfig(server=f"http://127.0.0.1:{server.port}"), user_agent="test") as api,
     ):
-        await admin_client.wait_for_api_ready(api, 1)
+        await api_session.wait_for_api_ready(api, 1)
     assert requests == ["/readyz"]

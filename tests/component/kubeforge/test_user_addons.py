@@ -12,11 +12,10 @@ import pytest
 import yaml
 
 from control_plane.api.resources import SECRETS
-from kubeforge import errors
+from kubeforge import api_session, errors
 from kubeforge.addons import applied_records as notes
 from kubeforge.addons import report, webhook_cleanup
 from kubeforge.dev import launch
-from kubeforge.objects import admin_client
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
 _THINGS = """
@@ -208,7 +207,7 @@ def test_addon_report_lists_health_of_all_addons(site: InventoryDirectory) -> No
     site.up(ready, broken, {**ready, "name": "old", "namespace": "old"})
 
     async def read_statuses() -> dict[str, tuple[str, bool]]:
-        async with admin_client.client(site.state) as api:
+        async with api_session.connect(site.state) as api:
             statuses = await report.addon_statuses(api, site.inventory(ready, broken, new))
             return {row.name: (row.problem, row.due) for row in statuses}
 
@@ -367,7 +366,7 @@ def test_interrupted_helm_upgrade_is_resumed_only_if_kubeforge_started_it(
 
 async def _simulate_interrupted_upgrade(site: InventoryDirectory, *, recorded: bool) -> None:
     """Leaves the Helm release and our record as they are after both programs are killed."""
-    async with admin_client.client(site.state) as api:
+    async with api_session.connect(site.state) as api:
         (release,) = (await api.list(SECRETS, "shop", label_selector="owner=helm")).items
         release["metadata"]["labels"]["status"] = "pending-upgrade"
         await api.update(SECRETS, release)

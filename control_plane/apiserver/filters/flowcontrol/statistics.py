@@ -1,6 +1,6 @@
 """Flow control counters, kept as plain numbers that ``metrics`` renders on each scrape."""
 
-from control_plane.lib.metrics.histogram import Histogram as Histogram
+from control_plane.lib.metrics.histogram import Histogram
 
 WAIT_BUCKETS = (0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0)
 EXECUTION_BUCKETS = (0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0)
@@ -53,13 +53,6 @@ class FlowStatistics:
 
     def all_seat_counts(self) -> Histogram:
         return self.seats_histogram.with_unrecorded(self.dispatched_count, 1.0)
-
-    def wait_buckets(self) -> list[tuple[str, float]]:
-        return self.all_waits().cumulative_buckets()
-
-    def seat_buckets_and_sum(self) -> tuple[list[tuple[str, float]], float]:
-        seats = self.all_seat_counts()
-        return seats.cumulative_buckets(), seats.observed_sum
 
     def record_finish(self, seats: int, seconds: float) -> None:
         self.executing_count -= 1

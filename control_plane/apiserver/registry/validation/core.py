@@ -44,12 +44,7 @@ def validate_namespace_status_update(new: Object, old: Object) -> list[FieldErro
 # ---- the rest
 
 
-def validate_service_account(obj: Object) -> list[FieldError]:
-    return []
-
-
 validate_endpoints = endpoint_rules.validate_endpoints
-validate_endpoints_update = endpoint_rules.validate_endpoints_update
 
 
 def validate_replication_controller(obj: Object) -> list[FieldError]:

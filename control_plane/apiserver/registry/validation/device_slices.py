@@ -10,7 +10,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, request_policies, scheduling
 from control_plane.apiserver.registry.validation.common import FieldErrors
-from control_plane.apiserver.registry.validation.conditions import validate_conditions as validate_conditions
+from control_plane.apiserver.registry.validation.conditions import validate_conditions
 from control_plane.apiserver.registry.validation.devices import (
     EFFECTS,
     MAX_TAINTS,

@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine as machines
-from control_plane.node.kubelet.node.node_capacity import allocatable as allocatable
-from control_plane.node.kubelet.node.node_capacity import compute_capacity as compute_capacity
 from control_plane.node.kubelet.node.node_capacity import (
-    excess_reservation_message as excess_reservation_message,
+    allocatable,
+    compute_capacity,
 )
-from control_plane.node.kubelet.node.node_capacity import extended_resources as extended_resources
 from control_plane.node.kubelet.node.node_status_input import Image as Image
 from control_plane.node.kubelet.node.node_status_input import NodeStatusInput as NodeStatusInput
 

@@ -14,23 +14,15 @@ from control_plane.node.kubelet import oom_score, pod_util, resource_conversion,
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import dns, hostname_and_hosts
-from control_plane.node.kubelet.runtime.config_errors import ContainerConfigError as ContainerConfigError
+from control_plane.node.kubelet.runtime.config_errors import ContainerConfigError
 from control_plane.node.kubelet.runtime.config_inputs import Inputs as Inputs
 from control_plane.node.kubelet.runtime.config_inputs import Node as Node
-from control_plane.node.kubelet.runtime.security_context import MASKED_PATHS as MASKED_PATHS
-from control_plane.node.kubelet.runtime.security_context import READONLY_PATHS as READONLY_PATHS
-from control_plane.node.kubelet.runtime.security_context import _supplemental_groups as _supplemental_groups
 from control_plane.node.kubelet.runtime.security_context import (
-    effective_security_context as effective_security_context,
-)
-from control_plane.node.kubelet.runtime.security_context import (
+    _supplemental_groups,
     linux_security_context,
     namespace_options,
     selinux_option,
     supplemental_groups_policy,
-)
-from control_plane.node.kubelet.runtime.security_context import (
-    verify_run_as_non_root as verify_run_as_non_root,
 )
 
 _PROPAGATION: Final = {

@@ -20,8 +20,7 @@ import msgspec
 from control_plane.api.errors import StatusError, bad_request
 from control_plane.lib import sockets, tasks
 from control_plane.lib.http.core.streams import RawStream
-from control_plane.lib.http.server import REQUEST_TIMEOUT as REQUEST_TIMEOUT
-from control_plane.lib.http.server import Request
+from control_plane.lib.http.server import REQUEST_TIMEOUT, Request
 from control_plane.node.kubelet import limits
 from control_plane.node.kubelet.server.runtime_connection import RuntimeConnection
 

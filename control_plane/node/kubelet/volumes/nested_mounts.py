@@ -47,10 +47,5 @@ def create_directories(directory: str, paths: Iterable[str]) -> None:
             os.makedirs(os.path.join(directory, path), mode=0o755, exist_ok=True)
 
 
-def create_mount_points(pod: v1.Pod, volume: str, directory: str) -> None:
-    """Creates a directory for each mount below one volume. Raises OSError."""
-    create_directories(directory, mount_points_by_volume(pod).get(volume, ()))
-
-
 def _normalize_path(path: str) -> str:
     return os.path.normpath("/" + path.lstrip("/"))

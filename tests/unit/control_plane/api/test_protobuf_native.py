@@ -253,13 +253,3 @@ def test_installation_without_the_library_says_so_without_a_warning(transcoder_w
     assert transcoder_with("")(b'{"immutable":true}') == b"\x20\x01"
     [record] = caplog.records
     assert record.levelname == "INFO" and "no native encoder" in record.message
-
-
-def test_released_fragment_cache_still_encodes_and_is_bounded():
-    cache = protobuf_transcoder.fragment_cache
-    _, encode = protobuf_transcoder._compile_field(1, schema.Type("string", "string"))
-    encode_cached = cache.cached_encoder(encode)
-    for index in range(400):
-        item = f"{index:4000}"
-        assert encode_cached(msgspec.Raw(to_json(item))) == encode(item)
-    assert 0 < cache.size_bytes < protobuf_transcoder.CACHE_BYTES + 10_000

@@ -1,13 +1,13 @@
 """Which machines are removed, in which order, and which removals the cluster would not survive."""
 
+import datetime
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from kubeforge import errors
-from kubeforge.cli import removal_prompt
-from kubeforge.commands.plan import preview as plan
+from kubeforge.change import consent
+from kubeforge.commands.decisions import decision, observation
 from kubeforge.inventory import members, model
 from kubeforge.membership import quorum_check, removal_plan
 from kubeforge.state import local as states
@@ -82,8 +82,11 @@ def test_a_role_change_is_confirmed_although_a_new_address_may_still_rule_it_out
     members.record_members(state, inventory(tmp_path, "c1", "c2", "c3", "w1"))
     new = inventory(tmp_path, "c1", "c3", "w1:control_plane", addresses={"c3": 8})
     assert not removal_plan.removal_problems(new, members.read(state), {"c3"})
-    with pytest.raises(errors.ConfigError, match="w1 leaves and rejoins"):
-        removal_prompt.confirm_removals(new, state, yes=False)
+    request = observation.Request(now=datetime.datetime.now(datetime.UTC), stages=())
+    plan = decision.decide(new, observation.observe_records(new, state, request), request)
+    questions = [refusal for refusal in plan.refusals if refusal.unless == "removals"]
+    with pytest.raises(consent.Question, match="w1 leaves and rejoins"):
+        consent.require(questions, consent.Consent())
 
 
 @pytest.mark.parametrize(
@@ -160,13 +163,6 @@ def test_cluster_members_stay_in_state_until_removed(tmp_path: Path) -> None:
     assert list(members.read(state)) == ["c1", "w1", "w2"]
     members.remove_members(state, ["w2"])
     assert list(members.read(state)) == ["c1", "w1"]
-
-
-def test_plan_lists_machines_that_leave_cluster(tmp_path: Path) -> None:
-    state = states.ClusterState(tmp_path / "state")
-    members.record_members(state, inventory(tmp_path, "c1", "w1", "w2"))
-    (item,) = plan.plan_departures(inventory(tmp_path, "c1", "w1"), state)
-    assert item.text == "w2 leaves the cluster: it is no longer in the inventory"
 
 
 def test_sole_etcd_member_cannot_change_address_while_others_join(tmp_path: Path) -> None:

@@ -14,7 +14,6 @@ from kubeforge.backups import etcd_health
 from kubeforge.converge import programs
 from kubeforge.health import last_failure, pod_paths, service_health, verify
 from kubeforge.inventory import applied, load
-from kubeforge.objects import admin_client
 from kubeforge.pki import expiry_report
 from kubeforge.preflight import datastore_state
 from kubeforge.state import local as states
@@ -158,7 +157,7 @@ def test_keys_that_release_0_6_left_in_a_rotation_are_reported(cluster: Cluster)
 
 def test_error_for_an_unready_api_server_names_only_the_failed_checks() -> None:
     body = "[+]ping ok\n[-]room-in-datastore failed: reason withheld\n[+]shutdown ok\nreadyz check failed"
-    reason = admin_client.failure_reason(StatusError(500, "", body))
+    reason = api_session.failure_reason(StatusError(500, "", body))
     assert reason.startswith("these health checks fail: room-in-datastore; etcd is over its quota")
 
 

@@ -135,23 +135,6 @@ def test_shortest_toleration_of_no_execute_taints_counts(effect, tolerations, se
 
 
 @pytest.mark.parametrize(
-    ("added", "created", "scheduled", "start"),
-    [
-        (None, START, None, None),
-        (MINUTE, None, None, MINUTE),
-        (START, MINUTE, None, MINUTE),
-        (MINUTE, START, HOUR, HOUR),
-    ],
-)
-def test_toleration_starts_when_both_pod_and_taint_are_there(added, created, scheduled, start):
-    status = {"conditions": [{"type": "PodScheduled", "lastTransitionTime": scheduled}]}
-    actual = taint_eviction.toleration_start(
-        builders.pod(created=created, status=status), [{"timeAdded": added}]
-    )
-    assert (actual and meta.format_time(actual)) == start
-
-
-@pytest.mark.parametrize(
     ("before", "change"),
     [({}, {"nodeName": "n"}), ({"nodeName": "n", "tolerations": tolerating(None)}, {"tolerations": []})],
 )

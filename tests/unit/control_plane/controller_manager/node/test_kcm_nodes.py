@@ -275,13 +275,3 @@ def test_node_ttl_grows_with_cluster_size_and_has_hysteresis() -> None:
     assert ttl.ttl_step_for_cluster_size(95, step) == 1
     assert ttl.ttl_step_for_cluster_size(89, step) == 0
     assert ttl.ttl_step_for_cluster_size(20_000, 0) == 4
-
-
-def test_toleration_of_pod_scheduled_after_taint_starts_at_scheduling() -> None:
-    taints = [{**_UNREACHABLE, "timeAdded": "2025-12-31T23:00:00Z"}]
-    scheduled = {"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}
-    late_pod: Object = {"metadata": {"name": "p"}, "status": {"conditions": [scheduled]}}
-    early_pod: Object = {"metadata": {"name": "p", "creationTimestamp": "2025-12-30T00:00:00Z"}}
-    assert taint_eviction.toleration_start(late_pod, taints) == NOW
-    assert taint_eviction.toleration_start(early_pod, taints) == datetime(2025, 12, 31, 23, tzinfo=UTC)
-    assert taint_eviction.toleration_start(late_pod, [_UNREACHABLE]) is None

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import ObjectKey
-from control_plane.lib.gateway import certificate_validation, gateway_api, ingress, limits
+from control_plane.lib.gateway import certificate_validation, gateway_api, ingress_selection, limits
 from control_plane.lib.gateway.model import Plan, Route, Site
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import haproxy_config
@@ -80,7 +80,7 @@ def test_an_ingress_that_cannot_be_compiled_is_left_out(spec: dict[str, Any]) ->
     plan = plan_ingresses(invalid, GOOD)
     assert routes_by_host(plan) == {"good.example": ["/ default_a_80"]}
     assert [problem.reason for problem in plan.faults] == ["Refused"]
-    assert ingress.referenced_secrets(invalid) == []
+    assert ingress_selection.referenced_secrets(invalid) == []
 
 
 @pytest.mark.parametrize(

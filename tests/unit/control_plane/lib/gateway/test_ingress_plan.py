@@ -6,7 +6,7 @@ import datetime
 import pytest
 
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.lib.gateway import ingress
+from control_plane.lib.gateway import ingress, ingress_backends, ingress_selection, ingress_tls
 from control_plane.lib.gateway.model import ANY, Endpoint, Route
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import haproxy_config
@@ -75,7 +75,7 @@ def test_broken_ingress_backend_returns_503_without_affecting_others(backend: Ob
     )
     assert [problem.reason for problem in plan.faults] == [reason]
     assert routes_by_host(plan) == {
-        "h.example": [f"/broken/ {ingress.NO_ENDPOINTS_BACKEND}", "/ default_a_80"]
+        "h.example": [f"/broken/ {ingress_backends.NO_ENDPOINTS_BACKEND}", "/ default_a_80"]
     }
 
 
@@ -86,7 +86,9 @@ def test_ingresses_of_other_classes_are_ignored() -> None:
     no_class = make_ingress(
         "none", {"ingressClassName": None, "rules": [ingress_rule("h.example", ingress_path("a"))]}
     )
-    old = make_ingress("old", {"ingressClassName": None}, **{ingress.LEGACY_CLASS_ANNOTATION: "kubeforge"})
+    old = make_ingress(
+        "old", {"ingressClassName": None}, **{ingress_selection.LEGACY_CLASS_ANNOTATION: "kubeforge"}
+    )
     assert ingress.managed_ingresses([other_class, no_class, old], CLASSES) == [old]
 
 
@@ -150,7 +152,7 @@ def test_host_redirects_to_https_even_without_a_valid_certificate() -> None:
         0
     ].secure
     no_redirect = plan_ingresses(
-        make_ingress("one", spec, **{ingress.REDIRECT: "false"}), secrets={key: _secret()}
+        make_ingress("one", spec, **{ingress_tls.REDIRECT: "false"}), secrets={key: _secret()}
     )
     assert not no_redirect.sites[0].secure
 

@@ -8,7 +8,7 @@ import bcrypt
 import pytest
 
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.lib.gateway import ingress, limits
+from control_plane.lib.gateway import ingress, ingress_selection, limits
 from control_plane.lib.gateway.model import Endpoint
 from control_plane.lib.gateway.nginx import htpasswd
 from control_plane.lib.gateway.nginx.options import PREFIX
@@ -81,7 +81,7 @@ def test_canary_and_regex_annotations_cannot_affect_paths_of_other_namespace() -
 
 def test_auth_secret_of_another_namespace_is_not_read() -> None:
     foreign = annotated_ingress("one", namespace="other", auth_type="basic", auth_secret="default/users")
-    assert ingress.referenced_secrets(foreign) == []
+    assert ingress_selection.referenced_secrets(foreign) == []
     assert routes_by_host(plan_ingresses(foreign, secrets=SECRETS)) == {"h.example": ["/ _forbidden"]}
 
 

@@ -46,7 +46,9 @@ def mounts_of(count: int, **fields: str) -> list[Any]:
 
 def nested_mount_points(size: int, _: Path) -> Callable[[], object]:
     pod = pod_of(containers=[{"name": "c", "volumeMounts": mounts_of(size)}])
-    return lambda: nested_mounts.create_mount_points(pod, "v", os.devnull)
+    return lambda: nested_mounts.create_directories(
+        os.devnull, nested_mounts.mount_points_by_volume(pod).get("v", ())
+    )
 
 
 def environment_from(

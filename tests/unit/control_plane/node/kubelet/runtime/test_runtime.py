@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.component_base import tasks
+from control_plane.lib import tasks
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.runtime import containers, cri_translation, manager, probe_and_hook_actions
