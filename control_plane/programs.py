@@ -9,6 +9,9 @@ import importlib
 import os
 import sys
 from typing import Any
+lazy from importlib import metadata
+
+lazy from control_plane.lib.metrics import core_import
 
 
 def _runs_only_our_code(program: str) -> bool:
@@ -17,16 +20,12 @@ def _runs_only_our_code(program: str) -> bool:
         return False
     if program != "kube-scheduler":
         return True
-    from importlib import metadata
-
     has_flag = any(argument.lstrip("-").partition("=")[0] == "plugins" for argument in sys.argv[1:])
     return not has_flag and not metadata.entry_points(group="kubeforge.scheduler")
 
 
 def _skip_unused_imports() -> None:
     """Leaves out prometheus_client's HTTP servers and clients."""
-    from control_plane.lib.metrics import core_import
-
     core_import.import_without_http()
 
 

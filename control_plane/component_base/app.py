@@ -27,6 +27,7 @@ from control_plane.component_base.flags import UsageError
 from control_plane.component_base.systemd_notify import notify as notify
 from control_plane.lib import tasks
 from control_plane.lib.clock import Clock, RealClock
+lazy from control_plane.component_base import memory_guard
 
 log = logging.getLogger(__name__)
 
@@ -109,9 +110,6 @@ def _guard_memory() -> contextlib.AbstractContextManager[None]:
     path = os.environ.get("KUBEFORGE_MEMORY_GUARD_FILE")
     if not path:
         return contextlib.nullcontext()
-    # Imported here, because it needs the API client, which the API server must not load.
-    from control_plane.component_base import memory_guard
-
     return memory_guard.guard_memory(Path(path))
 
 

@@ -3,10 +3,8 @@
 import logging
 import ssl
 import weakref
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from control_plane.lib.tls.chain_verification import CertificateAuthorities
+lazy from control_plane.lib.tls.chain_verification import CertificateAuthorities
 
 log = logging.getLogger(__name__)
 
@@ -28,9 +26,6 @@ def client_cas_for_connection(peer: ssl.SSLObject) -> CertificateAuthorities | N
     if context is None or _files.get(context) == "":
         return None
     if context not in _loaded:
-        # Imported lazily because it loads ``cryptography``.
-        from control_plane.lib.tls.chain_verification import CertificateAuthorities
-
         trusted_pem = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
         try:
             _loaded[context] = CertificateAuthorities(_files.get(context, ""), pem=trusted_pem.encode())

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from control_plane.component_base import logs
+lazy from control_plane.component_base import garbage_collection, profile
 
 log = logging.getLogger(__name__)
 
@@ -72,8 +73,6 @@ class Debug:
             return DebugResponse(200, page.encode(), "text/html; charset=utf-8", (_NOSNIFF,))
         if name not in _PROFILES:
             return _text_response(404, "Unknown profile\n", _NOSNIFF)
-        from control_plane.component_base import garbage_collection, profile
-
         match name:
             case "cmdline":
                 return _text_response(200, "\0".join(sys.orig_argv))
@@ -86,8 +85,6 @@ class Debug:
         return await self._serve_cpu_profile(query, time_limit)
 
     async def _serve_cpu_profile(self, query: Query, time_limit: float) -> DebugResponse:
-        from control_plane.component_base import profile
-
         try:
             seconds = float((query.get("seconds") or [""])[0] or _DEFAULT_SECONDS)
         except ValueError:

@@ -18,6 +18,7 @@ from control_plane.component_base.ciphers import GCM_SUITES, openssl_ciphers
 from control_plane.component_base.delegated_auth import DelegatedAuth
 from control_plane.component_base.flags import UsageError, Values, read_file
 from control_plane.lib.files import atomic_write
+lazy from control_plane.component_base.front_proxy import FrontProxy
 
 
 def check(values: Values) -> None:
@@ -121,9 +122,6 @@ async def _build_delegated_auth(
     front_proxy = None
     flag = "requestheader-client-ca-file"
     if values.get_string(flag):
-        # Imported lazily because it loads ``cryptography``.
-        from control_plane.component_base.front_proxy import FrontProxy
-
         client_ca = values.get_string("client-ca-file")
         try:
             front_proxy = FrontProxy(

@@ -14,6 +14,9 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from prometheus_client.core import Metric
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
 
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
@@ -27,6 +30,7 @@ from control_plane.lib.http import server as http
 from control_plane.lib.tls import chain as tls_chain
 from control_plane.lib.tls import openssl as tls_openssl
 from control_plane.lib.tls import records as tls_records
+lazy from control_plane.api import certificate_names
 
 # A process that serves metrics counts its requests.
 rest.observers.append(client_metrics.observe_request)
@@ -43,12 +47,6 @@ type MetricsCollector = Callable[[], Iterable[Metric]]
 
 def generate_self_signed_certificate(host: str) -> tuple[bytes, bytes]:
     """A fresh self-signed certificate and its key (one year, ECDSA P-256), as PEM."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-
-    from control_plane.api import certificate_names
-
     key = ec.generate_private_key(ec.SECP256R1())
     name = certificate_names.build_subject(f"{host}@self-signed")
     now = datetime.datetime.now(datetime.UTC)

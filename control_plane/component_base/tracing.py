@@ -3,14 +3,18 @@
 Source: k8s.io/component-base/tracing, KEP-647.
 """
 
+import importlib
 import threading
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
+lazy from opentelemetry.sdk.resources import Resource
+lazy from opentelemetry.sdk.trace import TracerProvider
+lazy from opentelemetry.sdk.trace.export import BatchSpanProcessor
+lazy from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased, TraceIdRatioBased
 
 from control_plane.component_base.flags import UsageError
-
-if TYPE_CHECKING:
-    from opentelemetry.sdk.trace import TracerProvider
 
 _MILLION: Final = 1_000_000
 _FLUSH_SECONDS: Final = 3.0
@@ -35,11 +39,8 @@ def create_tracer_provider(
     Raises: NotInstalledError.
     """
     try:
-        from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
-        from opentelemetry.sdk.resources import Resource
-        from opentelemetry.sdk.trace import TracerProvider
-        from opentelemetry.sdk.trace.export import BatchSpanProcessor
-        from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased, TraceIdRatioBased
+        importlib.import_module("opentelemetry.sdk.trace")
+        exporter = OTLPSpanExporter(endpoint=endpoint, insecure=True)
     except ImportError as error:
         raise NotInstalledError(
             f"{setting} needs the Python packages opentelemetry-sdk and "
@@ -49,7 +50,7 @@ def create_tracer_provider(
     tracer_provider = TracerProvider(
         sampler=ParentBased(root), resource=Resource.create(resource), shutdown_on_exit=False
     )
-    tracer_provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint, insecure=True)))
+    tracer_provider.add_span_processor(BatchSpanProcessor(exporter))
     return tracer_provider
 
 

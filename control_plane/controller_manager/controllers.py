@@ -62,6 +62,7 @@ from control_plane.controller_manager.workload.job import JobController
 from control_plane.controller_manager.workload.replicaset import ReplicaSetController
 from control_plane.controller_manager.workload.resource_claims import ResourceClaimController
 from control_plane.controller_manager.workload.statefulset import StatefulSetController
+lazy from control_plane.controller_manager.selinux.controller import SELinuxWarnings
 
 
 def _create_replica_set_controller(context: ControllerContext) -> ReplicaSetController:
@@ -73,9 +74,6 @@ def _create_replication_controller(context: ControllerContext) -> ReplicaSetCont
 
 
 def _create_selinux_warning_controller(context: ControllerContext) -> Callable[[], Awaitable[None]]:
-    # Imported late because this controller is disabled by default.
-    from control_plane.controller_manager.selinux.controller import SELinuxWarnings
-
     return SELinuxWarnings(context).run
 
 

@@ -8,6 +8,7 @@ Source: github.com/robfig/cron/v3 (ParseStandard, SpecSchedule.Next).
 """
 
 from datetime import UTC, datetime, timedelta, tzinfo
+lazy import zoneinfo
 
 import msgspec
 
@@ -118,8 +119,6 @@ def parse(text: str, *, last_weekday: int = 6) -> Schedule:
 
 
 def _load_time_zone(name: str) -> tzinfo:
-    import zoneinfo  # only when needed, since it takes 0.8 MiB
-
     try:
         return zoneinfo.ZoneInfo(name or "UTC")
     except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:

@@ -1,6 +1,7 @@
 """Descriptors of memory and processes, also in a Python that was built for an old glibc, as conda's is."""
 
 import os
+lazy import ctypes
 
 #: The system call has this number on every architecture. glibc has a function for it only since 2.36.
 _PIDFD_OPEN = 434
@@ -28,8 +29,6 @@ def open_process(pid: int) -> int:
 
 
 def _call_libc(function: str, *arguments: bytes | int) -> int:
-    import ctypes
-
     result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -19,6 +19,7 @@ from control_plane.scheduler import configz
 from control_plane.scheduler.config import Settings, render_config, settings_from_flags
 from control_plane.scheduler.extenders import Extenders
 from control_plane.scheduler.resource_metrics import PodResources
+lazy from control_plane.scheduler.scheduler import Scheduler
 
 log = logging.getLogger(__name__)
 
@@ -90,9 +91,6 @@ async def run_scheduler(
 
     ``recorder`` belongs to the first profile. ``pods`` is given the pod cache for its metrics.
     """
-    # Imported late because it loads NumPy, which a standby scheduler does not need.
-    from control_plane.scheduler.scheduler import Scheduler
-
     extenders = Extenders(settings.extenders)
     clock = clock or RealClock()
     informers = SharedInformerFactory(client, clock, metrics.informer_metrics_hook(NAME))

@@ -12,7 +12,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn
+from typing import Annotated, NoReturn
 
 import typer
 
@@ -20,14 +20,14 @@ from kubeforge import data_loss, errors, progress
 from kubeforge.cli import error_reporting, inventories, live, output, sudo_user
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
+from kubeforge.cli.signals import interrupt_on_signals
 from kubeforge.inventory import clouds, load, model, setting_warnings
 from kubeforge.state import journal
 from kubeforge.state import local as states
-
-if TYPE_CHECKING:
-    from kubeforge.remote_state import session
-    from kubeforge.ssh import client as ssh
-from kubeforge.cli.signals import interrupt_on_signals
+lazy from kubeforge.membership import recognition
+lazy from kubeforge.providers.stacks import automation
+lazy from kubeforge.remote_state import fetching, session
+lazy from kubeforge.ssh import client as ssh
 
 InventoryOption = model.Sources | None
 """The type of a command's `inventory` argument. `inventories` adds the options that fill it."""
@@ -89,8 +89,6 @@ def require_state(inventory: model.Inventory, state: states.ClusterState) -> Non
     """
     if state.super_admin_kubeconfig.exists():
         return
-    from kubeforge.remote_state import fetching
-
     problems = fetching.refresh_local_state(inventory, state, now())
     if state.super_admin_kubeconfig.exists():
         return
@@ -118,8 +116,6 @@ def refresh_state(inventory: model.Inventory, state: states.ClusterState) -> tup
 
     Raises: errors.StateError if the local and remote states have diverged.
     """
-    from kubeforge.remote_state import fetching
-
     return fetching.refresh_local_state(inventory, state, now())
 
 
@@ -140,8 +136,6 @@ def offer_pulumi_install(inventory: model.Inventory) -> None:
     """
     if not clouds.is_cloud_provider(inventory.settings):
         return
-    from kubeforge.providers.stacks import automation
-
     try:
         automation.find_engine()
     except automation.EngineMissing as error:
@@ -193,9 +187,6 @@ def working(
 
     Raises: errors.StateError naming the current lock holder, or the unfinished work that has to come first.
     """
-    from kubeforge.membership import recognition
-    from kubeforge.remote_state import fetching, session
-
     with state.lock(), interrupt_on_signals(), session.Session(state, what, now()) as active_session:
         recognition.release_host_keys(inventory, state)
         active_session.acquire_locks(fetching.control_plane_machines(inventory, state))

@@ -18,6 +18,9 @@ from kubeforge.cli import output as printing
 from kubeforge.cli.error_reporting import console, stderr
 from kubeforge.dev import background, launch
 from kubeforge.dev.check import model
+lazy from kubeforge.dev.check import reports, run
+lazy from kubeforge.objects.gateway_api import crds
+lazy from kubeforge.testing import assets
 
 CONTEXT = help.DEV_CONTEXT
 _NOT_FOUND = 127
@@ -246,9 +249,6 @@ def _check_combinations(given: list[str]) -> None:
 
 
 def _check_manifests(paths: list[Path], report_format: model.Format, flags: list[str]) -> int:
-    from kubeforge.dev.check import reports, run
-    from kubeforge.objects.gateway_api import crds
-
     misplaced_option = next((str(path) for path in paths if str(path).startswith("--")), "")
     if misplaced_option:
         raise typer.BadParameter(f"{misplaced_option} must come before --check")
@@ -258,8 +258,6 @@ def _check_manifests(paths: list[Path], report_format: model.Format, flags: list
 
 
 def _print_test_assets_path() -> int:
-    from kubeforge.testing import assets
-
     printing.echo(assets.create_envtest_assets())
     return 0
 

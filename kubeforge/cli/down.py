@@ -26,6 +26,7 @@ from kubeforge.providers import provisioning
 from kubeforge.remote_state import exchange
 from kubeforge.state import encryption_keys, identity, journal
 from kubeforge.state import local as states
+lazy from kubeforge.providers.stacks import prices
 
 _RETAINED_RECORD = "retained-volumes.json"
 
@@ -192,8 +193,6 @@ def _remove_state(state: states.ClusterState) -> None:
 
 def _describe_remaining_resources(inventory: model.Inventory, kept_disks: dict[str, int] | None) -> str:
     """Describe the cloud resources that remain and what they cost."""
-    from kubeforge.providers.stacks import prices
-
     provider = inventory.settings.provider
     if kept_disks is None:
         location = cloud_cleanup.manual_cleanup_hint(provider, inventory.settings.name)

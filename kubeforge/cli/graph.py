@@ -9,6 +9,7 @@ from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.cli import output as printing
 from kubeforge.inventory import clouds
+lazy from kubeforge.commands.plan import topology
 
 
 def graph(
@@ -19,8 +20,6 @@ def graph(
     ] = None,
 ) -> None:
     """Draw the inventory's machines, zones and load balancers as SVG, without contacting the cluster."""
-    from kubeforge.commands.plan import topology
-
     cluster_inventory, state = common.open_cluster(inventory)
     common.warn_about_unused_variables(cluster_inventory)
     outputs = clouds.read_outputs(state)

@@ -18,6 +18,7 @@ from kubeforge.inventory import clouds, members, model
 from kubeforge.objects import local_volume_cleanup
 from kubeforge.providers import interface, provisioning
 from kubeforge.state import local as states
+lazy from kubeforge.providers.stacks.provider import StackProvider
 
 _RESET = "playbooks/reset.yml"
 _EVERYTHING = ("*", ".*")
@@ -236,8 +237,6 @@ def reset_cluster(
 
 def destroy_cluster(provider: interface.Provider, progress: interface.Progress, *, disks_stay: bool) -> None:
     """Delete all that the provider has created. Raises: errors.ProvisionFailed."""
-    from kubeforge.providers.stacks.provider import StackProvider
-
     try:
         if isinstance(provider, StackProvider):
             provider.destroy(progress, disks_stay=disks_stay)

@@ -2,6 +2,9 @@
 
 from kubeforge.config import providers
 from kubeforge.providers import interface
+lazy from kubeforge.providers.libvirt import provider as libvirt_provider
+lazy from kubeforge.providers.local import provider as local_provider
+lazy from kubeforge.providers.stacks import provider as stack_provider
 
 
 def provider_for(settings: interface.ProvisionSettings) -> interface.Destroyer | None:  # noqa: TID251
@@ -13,17 +16,11 @@ def provider_for(settings: interface.ProvisionSettings) -> interface.Destroyer |
         case "none":
             return None
         case "local":
-            from kubeforge.providers.local import provider
-
-            return provider.LocalProvider(settings)
+            return local_provider.LocalProvider(settings)
         case "libvirt":
-            from kubeforge.providers.libvirt import provider as libvirt
-
-            return libvirt.LibvirtProvider(settings)
+            return libvirt_provider.LibvirtProvider(settings)
         case name if name in providers.CLOUDS:
-            from kubeforge.providers.stacks import provider as stacks
-
-            return stacks.StackProvider(settings)
+            return stack_provider.StackProvider(settings)
         case name:
             supported_providers = ", ".join(sorted((*providers.CLOUDS, "libvirt", "local", "none")))
             raise interface.ProvisionError(

@@ -15,6 +15,7 @@ from kubeforge.inventory import yaml_reader as source
 from kubeforge.providers import interface
 from kubeforge.software.bundle import cache
 from kubeforge.state import local as states
+lazy from kubeforge.providers.stacks import prices
 
 
 def provider(inventory: model.Inventory, state: states.ClusterState) -> interface.Provider | None:
@@ -85,8 +86,6 @@ def describe_cost(inventory: model.Inventory, state: states.ClusterState) -> str
     """Describe a cloud cluster's cost before and after a change. It is empty for other providers."""
     if not clouds.is_cloud_provider(inventory.settings):
         return ""
-    from kubeforge.providers.stacks import prices
-
     outputs = clouds.read_outputs(state)
     existing_machines = outputs.machines if outputs else ()
     return prices.describe_cost_estimate(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kubeforge.config import providers
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # Not lazy imports, because `__getattr__` says how to install a missing package.
     from kubeforge.pulumi.aws.cluster import AwsCluster
     from kubeforge.pulumi.azure.cluster import AzureCluster
     from kubeforge.pulumi.gcp.cluster import GcpCluster

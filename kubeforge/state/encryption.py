@@ -6,13 +6,12 @@ which other users could read.
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+
+lazy from ansible.errors import AnsibleError
+lazy from ansible.parsing import vault
 
 from kubeforge import errors
 from kubeforge.paths import expand_home
-
-if TYPE_CHECKING:
-    from ansible.parsing import vault
 
 PASSPHRASE_VARIABLE = "KUBEFORGE_PASSPHRASE"
 PASSPHRASE_FILE_VARIABLE = "KUBEFORGE_PASSPHRASE_FILE"
@@ -53,8 +52,6 @@ def encrypt(data: bytes, passphrase: str) -> bytes:
 
     Raises: errors.StateError without a passphrase.
     """
-    from ansible.parsing import vault
-
     return bytes(_create_vault(passphrase).encrypt(data, vault.VaultSecret(passphrase.encode())))
 
 
@@ -63,8 +60,6 @@ def decrypt(data: bytes, passphrase: str) -> bytes:
 
     Raises: errors.StateError if the passphrase is wrong or `data` is not a vault.
     """
-    from ansible.errors import AnsibleError
-
     if not is_encrypted(data):
         raise errors.StateError("the data is not encrypted: it has no Ansible vault header")
     try:
@@ -75,9 +70,6 @@ def decrypt(data: bytes, passphrase: str) -> bytes:
 
 
 def _create_vault(passphrase: str) -> vault.VaultLib:
-    # Ansible takes a third of a second to import, and most commands need no vault.
-    from ansible.parsing import vault
-
     if not passphrase:
         raise errors.StateError("no passphrase is set", hint=HINT)
     return vault.VaultLib([("kubeforge", vault.VaultSecret(passphrase.encode()))])

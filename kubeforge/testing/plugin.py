@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+# pytest reads every attribute of a plugin, which would resolve lazy imports in every user's test run.
 if TYPE_CHECKING:
     from kubeforge.dev.launch import Options
     from kubeforge.testing.fault_injection import FaultInjector

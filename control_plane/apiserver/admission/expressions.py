@@ -2,13 +2,11 @@
 
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from control_plane.apiserver import offloading
-
-if TYPE_CHECKING:
-    from control_plane.lib.cel.library import authz
-
+lazy from control_plane.lib.cel import program
+lazy from control_plane.lib.cel.library import authz
 
 #: CEL cost that takes about ten milliseconds. Upstream allows 500 times as much for one policy.
 _INLINE_COST: Final = 20_000
@@ -21,10 +19,6 @@ async def evaluate[T](
     authorize: Callable[[authz.Check], Awaitable[authz.CheckResult]],
 ) -> T:
     """Calls `run` until the authorizer has answered all its questions, in a worker if it is expensive."""
-    # CEL is loaded when the first policy or match condition needs it.
-    from control_plane.lib.cel import program
-    from control_plane.lib.cel.library import authz
-
     if not offloading.is_request_heavy():
         with contextlib.suppress(program.QuotaExceeded):
 

@@ -25,6 +25,7 @@ from control_plane.apiserver.apiextensions import (
     schemas,
     value_validation,
 )
+lazy from control_plane.apiserver.apiextensions import cel_rules as rules
 
 _DIGITS_TO_ZEROS = bytes.maketrans(b"123456789", b"000000000")
 #: The length from which an integer may exceed int64. Digits in a string only cost a traversal.
@@ -263,8 +264,6 @@ class CompiledSchema:
     @cached_property
     def cel_rule_set(self) -> Any:
         """The compiled CEL rules of the whole schema, as a ``rules.RuleSet``."""
-        from control_plane.apiserver.apiextensions import cel_rules as rules
-
         return rules.compile_root_rules(self.schema)
 
 

@@ -14,6 +14,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import crd_info
 from control_plane.apiserver.apiextensions.api_approval import approval_state, is_protected_group
+lazy from control_plane.apiserver.apiextensions import structural
 
 
 def set_condition(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
@@ -138,8 +139,6 @@ def _sync_non_structural_condition(obj: Object, status: Object, now: datetime) -
     if not obj["spec"].get("preserveUnknownFields"):
         remove(status, "NonStructuralSchema")
         return
-    from control_plane.apiserver.apiextensions import structural
-
     problems = []
     for index, version in enumerate(obj["spec"].get("versions") or ()):
         schema = (version.get("schema") or {}).get("openAPIV3Schema")

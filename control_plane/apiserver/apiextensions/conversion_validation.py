@@ -7,6 +7,8 @@ import base64
 import binascii
 from collections.abc import Iterable
 
+lazy from cryptography import x509
+
 from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
@@ -88,8 +90,6 @@ def _validate_client_config(
 
 
 def _ca_bundle_error(text: str) -> str:
-    from cryptography import x509
-
     try:
         if x509.load_pem_x509_certificates(base64.b64decode(text)):
             return ""

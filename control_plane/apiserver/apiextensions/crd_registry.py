@@ -28,6 +28,7 @@ from control_plane.apiserver.registry.status import StatusRegistry
 from control_plane.apiserver.registry.strategy import CheckName, Strategy
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import NotFound
+lazy from control_plane.apiserver.apiextensions import crd_validation, formats
 
 _DELETION_PENDING_MESSAGE = (
     "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
@@ -52,8 +53,6 @@ def name_validator_for(obj: Object) -> CheckName:
 
 
 def validate(obj: Object) -> list[FieldError]:
-    from control_plane.apiserver.apiextensions import crd_validation
-
     try:
         return crd_validation.validate(obj)
     except RecursionError as error:
@@ -61,8 +60,6 @@ def validate(obj: Object) -> list[FieldError]:
 
 
 def validate_update(new: Object, old: Object) -> list[FieldError]:
-    from control_plane.apiserver.apiextensions import crd_validation
-
     try:
         return crd_validation.validate_update(new, old)
     except RecursionError as error:
@@ -70,8 +67,6 @@ def validate_update(new: Object, old: Object) -> list[FieldError]:
 
 
 def validate_status(new: Object, old: Object) -> list[FieldError]:
-    from control_plane.apiserver.apiextensions import crd_validation
-
     return crd_validation.validate_status_update(new, old)
 
 
@@ -105,8 +100,6 @@ def _ineffective_setting_warnings(obj: Object) -> list[str]:
 
 
 def _is_known_format(name: str, schema_type: str) -> bool:
-    from control_plane.apiserver.apiextensions import formats
-
     if schema_type in ("", "string"):
         return formats.checker_for_format(name) is not None
     return name in schemas.NUMBER_FORMATS.get(schema_type, ())

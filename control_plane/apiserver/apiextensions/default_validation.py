@@ -14,6 +14,7 @@ from control_plane.apiserver.apiextensions import (
     schemas,
     value_validation,
 )
+lazy from control_plane.apiserver.apiextensions import cel_rules
 
 
 def validate(schema: Object, path: str, *, pruned: bool = True) -> Iterator[FieldError]:
@@ -52,8 +53,6 @@ def _validate_default(schema: Object, path: str, check_pruning: bool) -> Iterato
     if not field_errors and schemas.has_match_outside_junctors(
         schema, lambda node: bool(node.get(schemas.VALIDATIONS))
     ):
-        from control_plane.apiserver.apiextensions import cel_rules
-
         rules = cel_rules.compile_nested_rules(schema)
         # A default must be valid both in an update that keeps it and in a new object.
         yield from rules.validate(default, default, path, ratchet=False) or rules.validate(

@@ -12,6 +12,8 @@ from typing import Any, Final
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import listtypes, numbers, schemas, value_validation
+lazy from control_plane.lib.cel import errors as cel_errors
+lazy from control_plane.lib.cel import regex
 
 #: Takes a value and its old value, or None.
 type Predicate = Callable[[Any, Any], bool]
@@ -110,9 +112,6 @@ def _compile_string(schema: Object) -> Predicate:
 
 
 def _compile_pattern(pattern: str) -> Callable[[str], bool]:
-    from control_plane.lib.cel import errors as cel_errors
-    from control_plane.lib.cel import regex
-
     try:
         return regex.compile_matcher(pattern)
     except cel_errors.EvaluationError:

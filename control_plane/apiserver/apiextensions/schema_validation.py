@@ -20,6 +20,7 @@ from control_plane.apiserver.apiextensions import (
     schemas,
     structural,
 )
+lazy from control_plane.apiserver.apiextensions import rule_costs
 
 _TYPES = ("array", "boolean", "integer", "number", "object", "string")
 _REASONS = ("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
@@ -262,8 +263,6 @@ class _Walker:
             return
         self.field_errors += _validate_cel_rule_fields(schema, path)
         if len(self.field_errors) == start and self.should_check_rules and context.with_rules:
-            from control_plane.apiserver.apiextensions import rule_costs
-
             if self.rule_cost_validator is None:
                 self.rule_cost_validator = rule_costs.RuleCostValidator(ignore=self._options.ignore_cost)
             is_root = context.is_root or bool(schema.get(schemas.EMBEDDED))

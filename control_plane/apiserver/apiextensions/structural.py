@@ -11,6 +11,8 @@ from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import schemas
+lazy from control_plane.lib.cel import errors as cel_errors
+lazy from control_plane.lib.cel import regex
 
 _INT_OR_STRING = [{"type": "integer"}, {"type": "string"}]
 _ROOT, _ITEM, _FIELD = "root", "item", "field"
@@ -152,9 +154,6 @@ def _validate_value_validation(
 
 def pattern_syntax_error(pattern: str) -> str:
     """Returns the syntax error of a regular expression, or an empty string."""
-    from control_plane.lib.cel import errors as cel_errors
-    from control_plane.lib.cel import regex
-
     try:
         regex.compile_pattern(pattern)
     except cel_errors.EvaluationError as error:

@@ -18,6 +18,9 @@ from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import numbers, schemas
+lazy from control_plane.apiserver.apiextensions import formats
+lazy from control_plane.lib.cel import errors as cel_errors
+lazy from control_plane.lib.cel import regex
 
 
 class Missing:
@@ -181,8 +184,6 @@ def _type_name_with_fast_path(python: type, name: str, value: Any) -> str:
 def format_checker(name: str) -> Callable[[str], bool] | None:
     if not name:
         return None
-    from control_plane.apiserver.apiextensions import formats
-
     return formats.checker_for_format(name)
 
 
@@ -225,9 +226,6 @@ def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | 
     def matches_pattern(value: str) -> bool:
         nonlocal pattern_text
         if not matcher:
-            from control_plane.lib.cel import errors as cel_errors
-            from control_plane.lib.cel import regex
-
             try:
                 matcher.append(regex.compile_matcher(pattern))
             except cel_errors.EvaluationError as error:

@@ -13,6 +13,8 @@ from control_plane.api import validation_names
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.tls import trust as tls_trust
+lazy from control_plane.apiserver.authentication import cel_expressions as claims
+lazy from control_plane.lib.cel.errors import CompileError
 
 VERSIONS = tuple(f"apiserver.config.k8s.io/{version}" for version in ("v1", "v1beta1", "v1alpha1"))
 KIND = "AuthenticationConfiguration"
@@ -346,9 +348,6 @@ def validate_domain_prefixed_path(key: str) -> Iterator[str]:
 
 
 def _validate_expression(text: str, path: str, variable: str, *, boolean: bool = False) -> Iterator[str]:
-    from control_plane.apiserver.authentication import cel_expressions as claims
-    from control_plane.lib.cel.errors import CompileError
-
     try:
         if variable == "user":
             claims.compile_user_expression(text)
@@ -361,6 +360,4 @@ def _validate_expression(text: str, path: str, variable: str, *, boolean: bool =
 def _uses_claim(text: str, claim: str) -> bool:
     if not text:
         return False
-    from control_plane.apiserver.authentication import cel_expressions as claims
-
     return claims.references_claim(text, claim)

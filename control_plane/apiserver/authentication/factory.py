@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -26,10 +25,17 @@ from control_plane.apiserver.authentication.audiences import AudienceAgnostic
 from control_plane.apiserver.authentication.revocations import Revocations
 from control_plane.apiserver.storage.interface import Store
 from control_plane.lib.tls import chain_verification
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.authentication import configuration
-    from control_plane.apiserver.authentication.jwt_authenticators import JWTAuthenticators
+lazy from control_plane.apiserver.authentication import (
+    configuration,
+    jwt_authenticators,
+    token_file,
+    token_webhook,
+    user_token,
+)
+lazy from control_plane.apiserver.authentication import configuration as c
+lazy from control_plane.apiserver.authentication.jwt_authenticators import JWTAuthenticators
+lazy from control_plane.apiserver.authentication.openid_provider import ALGORITHMS
+lazy from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
 
 #: The cache lifetime in seconds for tokens that are slow to verify.
 _SUCCESS_TTL = 10.0
@@ -138,14 +144,10 @@ def build_authenticator(
         )
     audiences = options.audiences
     if options.token_auth_file:
-        from control_plane.apiserver.authentication import token_file
-
         tokens.insert(0, AudienceAgnostic(token_file.load(options.token_auth_file), audiences))
     if options.enable_bootstrap_token_auth:
         tokens.append(AudienceAgnostic(bootstrap_token.BootstrapTokenAuthenticator(store, now), audiences))
     if options.enable_user_token_auth:
-        from control_plane.apiserver.authentication import user_token
-
         signers = service_account_keys.load_verification_keys(options.verification_key_files)
         tokens.append(AudienceAgnostic(user_token.UserTokenAuthenticator(signers, store, now), audiences))
     # This comes after service accounts, because earlier authenticators also receive all later ones' tokens.
@@ -193,8 +195,6 @@ def _build_jwt_authenticators(
     Raises: OSError, ValueError, UsageError.
     """
     if options.authentication_config:
-        from control_plane.apiserver.authentication import jwt_authenticators
-
         authenticators, anonymous_config = jwt_authenticators.load(
             options.authentication_config, options.service_account_issuers
         )
@@ -209,9 +209,6 @@ def _build_jwt_authenticators(
         return authenticators, paths if paths and anonymous_config.enabled else anonymous_config.enabled
     if not options.oidc_issuer_url:
         return None, options.anonymous_auth
-    from control_plane.apiserver.authentication import configuration, jwt_authenticators
-    from control_plane.apiserver.authentication.openid_provider import ALGORITHMS
-
     for algorithm in options.oidc_signing_algs:
         if algorithm not in ALGORITHMS:
             raise ValueError(f'oidc: unsupported signing alg: "{algorithm}"')
@@ -225,8 +222,6 @@ def _build_jwt_authenticators(
 
 def _jwt_config_from_oidc_flags(options: AuthenticationOptions) -> configuration.JWTAuthenticator:
     """Converts the ``--oidc-*`` flags to the configuration file's format."""
-    from control_plane.apiserver.authentication import configuration as c
-
     prefix = options.oidc_username_prefix
     if not prefix and options.oidc_username_claim != "email":
         prefix = options.oidc_issuer_url + "#"
@@ -255,9 +250,6 @@ def _jwt_config_from_oidc_flags(options: AuthenticationOptions) -> configuration
 
 
 def _build_webhook_authenticator(options: AuthenticationOptions) -> interface.TokenAuthenticator:
-    from control_plane.apiserver.authentication import token_webhook
-    from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
-
     ttl = options.authentication_token_webhook_cache_ttl.total_seconds()
     authenticator = token_webhook.TokenWebhook(
         webhook_from_kubeconfig(options.authentication_token_webhook_config_file),

@@ -22,6 +22,7 @@ from control_plane.apiserver.authentication.openid_provider import (
 from control_plane.apiserver.webhook import credentials
 from control_plane.component_base import config_reload_metrics
 from control_plane.lib.tls import client_users
+lazy from control_plane.apiserver.authentication import cel_expressions
 
 
 class OidcAuthenticator:
@@ -74,11 +75,12 @@ class OidcAuthenticator:
         expressions = (mappings.username.expression, mappings.groups.expression, mappings.uid.expression)
         if not (any(expressions) or mappings.extra or claim_rules or settings.user_validation_rules):
             return
-        from control_plane.apiserver.authentication import cel_expressions as claims
 
-        def compile_expression(text: str, description: str) -> claims.Expression | None:
+        def compile_expression(text: str, description: str) -> cel_expressions.Expression | None:
             return (
-                claims.Expression(text, claims.compile_claims_expression(text), description) if text else None
+                cel_expressions.Expression(text, cel_expressions.compile_claims_expression(text), description)
+                if text
+                else None
             )
 
         self._username_expression = compile_expression(expressions[0], "username claim expression")
@@ -89,13 +91,15 @@ class OidcAuthenticator:
             for extra_mapping in mappings.extra
         ]
         for rule in claim_rules:
-            program = claims.compile_claims_expression(rule.expression, boolean=True)
-            expression = claims.Expression(rule.expression, program, "claim validation expression")
-            self._claim_rules.append(claims.Rule(expression, rule.message))
+            program = cel_expressions.compile_claims_expression(rule.expression, boolean=True)
+            expression = cel_expressions.Expression(rule.expression, program, "claim validation expression")
+            self._claim_rules.append(cel_expressions.Rule(expression, rule.message))
         for user_rule in settings.user_validation_rules:
-            program = claims.compile_user_expression(user_rule.expression)
-            expression = claims.Expression(user_rule.expression, program, "user info validation rule")
-            self._user_rules.append(claims.Rule(expression, user_rule.message))
+            program = cel_expressions.compile_user_expression(user_rule.expression)
+            expression = cel_expressions.Expression(
+                user_rule.expression, program, "user info validation rule"
+            )
+            self._user_rules.append(cel_expressions.Rule(expression, user_rule.message))
 
     # -- lifecycle
 
@@ -160,10 +164,8 @@ class OidcAuthenticator:
         for rule in self._claim_rules:
             rule.check("claim validation expression", claims=claims)
         if self._user_rules:
-            from control_plane.apiserver.authentication.cel_expressions import user_cel_variable
-
             for rule in self._user_rules:
-                rule.check("user info validation rule", user=user_cel_variable(user))
+                rule.check("user info validation rule", user=cel_expressions.user_cel_variable(user))
         return user
 
     def _username_from_claims(self, claims: Claims) -> str:

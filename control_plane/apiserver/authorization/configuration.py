@@ -12,6 +12,8 @@ from control_plane.api import validation_names
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.duration import parse_duration
+lazy from control_plane.apiserver.authorization import conditions
+lazy from control_plane.lib.cel.errors import CompileError
 
 VERSIONS = tuple(f"apiserver.config.k8s.io/{version}" for version in ("v1", "v1beta1", "v1alpha1"))
 KIND = "AuthorizationConfiguration"
@@ -207,9 +209,6 @@ def _validate_match_conditions(
 ) -> Iterator[str]:
     if not match_conditions:
         return
-    from control_plane.apiserver.authorization import conditions
-    from control_plane.lib.cel.errors import CompileError
-
     if len(match_conditions) > _MAX_CONDITIONS:
         yield f"{field_path}: Too many: {len(match_conditions)}: must have at most {_MAX_CONDITIONS} items"
         return

@@ -5,7 +5,6 @@ Source: kubernetes/pkg/kubeapiserver/{authorizer/{config,reload}.go,options/auth
 
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -14,9 +13,9 @@ from control_plane.apiserver.authorization import interface, node, rbac, union
 from control_plane.apiserver.storage.interface import Store
 from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.authorization import configuration
+lazy from control_plane.apiserver.authorization import abac, conditions, configuration, webhook
+lazy from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
+lazy from control_plane.lib.duration import parse_duration
 
 log = logging.getLogger(__name__)
 
@@ -102,8 +101,6 @@ class Authorization(union.UnionAuthorizer):
 
     def _authorizers_from_file(self, *, first: bool) -> list[union.NamedAuthorizer]:
         """Builds the authorizers from the file, or returns an empty list if it is unchanged."""
-        from control_plane.apiserver.authorization import configuration
-
         path = self._options.config
         if first:
             check(self._options)
@@ -151,8 +148,6 @@ class Authorization(union.UnionAuthorizer):
         elif mode == "Node":
             authorizer = node.NodeAuthorizer(self._store)
         elif mode == "ABAC":
-            from control_plane.apiserver.authorization import abac
-
             if not self._options.policy_file:
                 raise ValueError("authorization-mode ABAC's authorization policy file not passed")
             authorizer = abac.load(self._options.policy_file)
@@ -162,9 +157,6 @@ class Authorization(union.UnionAuthorizer):
         return authorizer
 
     def _webhook_from_flags(self) -> union.ModeAuthorizer:
-        from control_plane.apiserver.authorization import webhook
-        from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
-
         options = self._options
         return webhook.WebhookAuthorizer(
             webhook_from_kubeconfig(options.webhook_config_file),
@@ -175,10 +167,6 @@ class Authorization(union.UnionAuthorizer):
 
     @staticmethod
     def _webhook_from_config(item: configuration.Authorizer) -> union.ModeAuthorizer:
-        from control_plane.apiserver.authorization import conditions, webhook
-        from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
-        from control_plane.lib.duration import parse_duration
-
         settings = item.webhook
         assert settings is not None
         allowed_ttl, denied_ttl = settings.cache_ttls

@@ -14,7 +14,9 @@ import logging
 import random
 import uuid
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+
+lazy from opentelemetry.trace import Span
 
 from control_plane.api import errors, limits, selectors
 from control_plane.apiserver import http, offloading
@@ -26,9 +28,6 @@ from control_plane.apiserver.filters.request_timeout import effective_timeout
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, NotRegistered
 from control_plane.component_base import logs, stalls
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import Span
 
 log = logging.getLogger(__name__)
 

@@ -1,14 +1,13 @@
 """The per-request state that the filters share."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+
+lazy from opentelemetry.trace import Span
 
 from control_plane.api.meta import Object
 from control_plane.apiserver import http
 from control_plane.apiserver.request import FaultHooks, RequestContext, RequestInfo, UserInfo
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import Span
 
 _UNKNOWN_USER = UserInfo("")
 

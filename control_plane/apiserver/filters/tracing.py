@@ -10,9 +10,13 @@ k8s.io/component-base/tracing, KEP-647.
 import logging
 import socket
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
+lazy from opentelemetry import trace
+lazy from opentelemetry.sdk.trace import TracerProvider
+lazy from opentelemetry.trace import Span
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from control_plane.api import nulls
 from control_plane.apiserver import version
@@ -20,10 +24,6 @@ from control_plane.apiserver.filters.exchange import Exchange
 from control_plane.apiserver.request import MASTERS_GROUP
 from control_plane.component_base import configfile, tracing
 from control_plane.component_base.flags import UsageError, read_file
-
-if TYPE_CHECKING:
-    from opentelemetry.sdk.trace import TracerProvider
-    from opentelemetry.trace import Span
 
 log = logging.getLogger(__name__)
 
@@ -74,9 +74,6 @@ class Tracing:
     """The filter that starts a request's span after authentication."""
 
     def __init__(self, provider: TracerProvider) -> None:
-        from opentelemetry import trace
-        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
         self._tracer_provider = provider
         self._tracer = provider.get_tracer("k8s.io/apiserver", version.KUBERNETES)
         self._propagator = TraceContextTextMapPropagator()

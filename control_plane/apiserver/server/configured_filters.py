@@ -6,7 +6,6 @@ Source: k8s.io/apiserver/pkg/server/config.go.
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING
 
 from prometheus_client import REGISTRY
 
@@ -22,11 +21,12 @@ from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.server import options
 from control_plane.apiserver.storage.interface import Store
 from control_plane.lib.clock import RealClock
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.filters.audit.auditor import Auditor
-    from control_plane.apiserver.filters.fault_injection.stage import FaultInjector
-    from control_plane.apiserver.filters.tracing import Tracing
+lazy from control_plane.apiserver.filters import tracing
+lazy from control_plane.apiserver.filters.audit import factory
+lazy from control_plane.apiserver.filters.audit.auditor import Auditor
+lazy from control_plane.apiserver.filters.fault_injection import stage
+lazy from control_plane.apiserver.filters.fault_injection.stage import FaultInjector
+lazy from control_plane.apiserver.filters.tracing import Tracing
 
 type Check = Callable[[], Awaitable[None]]
 
@@ -54,21 +54,15 @@ class ConfiguredFilters:
         self._object_writer = writer.Writer(catalog)
         self.tracing: Tracing | None = None
         if values.get_string("tracing-config-file"):
-            from control_plane.apiserver.filters import tracing
-
             self.tracing = tracing.build_filter_if_installed(values.get_string("tracing-config-file"))
         origins = values.get_string_list("cors-allowed-origins")
         self.cors = cors.Cors(origins) if origins else None
         if any(
             values.get_string(f"audit-{name}") for name in ("policy-file", "log-path", "webhook-config-file")
         ):
-            from control_plane.apiserver.filters.audit import factory
-
             self.auditor = factory.build_auditor(values, self._clock)
         self.fault_injector: FaultInjector | None = None
         if fault_rules := values.get_string("faults") or values.get_string("accidents"):
-            from control_plane.apiserver.filters.fault_injection import stage
-
             self.fault_injector = stage.build_fault_injector(fault_rules)
         max_reads, max_writes = map(
             values.get_int, ("max-requests-inflight", "max-mutating-requests-inflight")

@@ -4,15 +4,14 @@ Backends are imported on demand, because each has its own dependencies.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from control_plane.api import protobuf
 from control_plane.apiserver.storage.interface import Backend, Store, Transformer
 from control_plane.apiserver.storage.store import CachedStore
 from control_plane.lib import clock as clocks
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.storage.encryption.transformer import EncryptionTransformer
+lazy from control_plane.apiserver.storage import etcd, sqlite
+lazy from control_plane.apiserver.storage.encryption import transformer
+lazy from control_plane.apiserver.storage.encryption.transformer import EncryptionTransformer
 
 
 def create_backend(
@@ -33,13 +32,9 @@ def create_backend(
     if datastore_url and etcd_servers:
         raise ValueError("--datastore and --etcd-servers cannot be used together")
     if datastore_url:
-        from control_plane.apiserver.storage import sqlite
-
         return sqlite.open_backend(datastore_url, clock=clock)
     if not etcd_servers:
         raise ValueError("--etcd-servers must be specified")
-    from control_plane.apiserver.storage import etcd
-
     return etcd.EtcdBackend(
         etcd_servers,
         cafile=cafile,
@@ -61,8 +56,6 @@ def create_transformer(path: str, *, reload: bool) -> EncryptionTransformer | No
                 "--encryption-provider-config-automatic-reload must be set with --encryption-provider-config"
             )
         return None
-    from control_plane.apiserver.storage.encryption import transformer
-
     return transformer.EncryptionTransformer(path, reload=reload)
 
 

@@ -6,7 +6,7 @@ CEL is loaded only when the first policy appears.
 Source: k8s.io/kubernetes/pkg/controller/validatingadmissionpolicystatus.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -17,10 +17,9 @@ from control_plane.api.resources import GroupVersionResource
 from control_plane.client.controller import Controller
 from control_plane.client.rest import Client
 from control_plane.controller_manager.context import ControllerContext
-
-if TYPE_CHECKING:
-    from control_plane.lib.cel import policy_check
-    from control_plane.lib.cel.types import Type
+lazy from control_plane.api import schema, scheme
+lazy from control_plane.lib.cel import policy_check, schemas, types
+lazy from control_plane.lib.cel.types import Type
 
 POLICIES = GroupVersionResource(
     "admissionregistration.k8s.io", "v1", "validatingadmissionpolicies", "ValidatingAdmissionPolicy", False
@@ -53,8 +52,6 @@ class AdmissionPolicyStatusController:
         generation = (policy.get("metadata") or {}).get("generation") or 0
         if generation <= ((policy.get("status") or {}).get("observedGeneration") or 0):
             return None
-        from control_plane.lib.cel import policy_check
-
         kinds = await resolve_policy_kinds(self._client, policy)
         warnings = policy_check.expression_warnings(policy, kinds)
         type_checking: Object = {"expressionWarnings": warnings} if warnings else {}
@@ -71,9 +68,6 @@ class AdmissionPolicyStatusController:
 
 async def resolve_policy_kinds(client: Client, policy: Object) -> policy_check.Kinds:
     """Resolves the kinds and types that the policy's rules and parameters refer to."""
-    from control_plane.api import schema, scheme
-    from control_plane.lib.cel import policy_check, schemas
-
     documents: dict[tuple[str, str], Object] = {}
     kinds: dict[policy_check.RuleResource, GroupVersionKind] = {}
     for rule_resource in policy_check.rule_resources(policy):
@@ -121,9 +115,6 @@ async def _fetch_openapi_document(client: Client, kind: GroupVersionKind) -> Obj
 
 
 def _custom_resource_cel_type(document: Object, kind: GroupVersionKind) -> Type | None:
-    from control_plane.api import schema
-    from control_plane.lib.cel import schemas, types
-
     for candidate in ((document.get("components") or {}).get("schemas") or {}).values():
         for gvk in candidate.get("x-kubernetes-group-version-kind") or ():
             if (gvk.get("group"), gvk.get("version"), gvk.get("kind")) == tuple(kind):

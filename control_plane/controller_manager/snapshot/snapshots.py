@@ -7,7 +7,7 @@ Source: github.com/kubernetes-csi/external-snapshotter/pkg/common-controller/sna
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from control_plane.api import data_sources, v1
 from control_plane.api.data_sources import (
@@ -38,9 +38,7 @@ from control_plane.controller_manager.snapshot.crd_types import (
 )
 from control_plane.controller_manager.snapshot.reconciler import RETRY_SECONDS, SnapshotReconciler
 from control_plane.controller_manager.snapshot.store import Store
-
-if TYPE_CHECKING:
-    from control_plane.controller_manager.snapshot.groups import GroupSnapshotReconciler
+lazy from control_plane.controller_manager.snapshot.groups import GroupSnapshotReconciler
 
 NAME: Final = "volume-snapshot-controller"
 _BY_CLAIM: Final = "claim"
@@ -83,9 +81,6 @@ class VolumeSnapshotReconciler(
         self._snapshot_informer.on_change(self._on_snapshot_event)
         self._group_reconciler: GroupSnapshotReconciler | None = None
         if with_groups:
-            # Imported late because few clusters use group snapshots.
-            from control_plane.controller_manager.snapshot.groups import GroupSnapshotReconciler
-
             self._group_reconciler = GroupSnapshotReconciler(
                 context, self._informer_factory, self._store, self._controller.enqueue
             )

@@ -26,6 +26,7 @@ from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.workload.pod_template_hash import template_hash
+lazy from control_plane.api import codec, pod_defaults
 
 HASH_LABEL = "controller-revision-hash"
 #: The hash label on a StatefulSet's revisions. Its pods use ``HASH_LABEL``.
@@ -65,9 +66,6 @@ def normalized_revision_data(revision: v1.ControllerRevision) -> Object:
 
     Source: kubernetes/kubernetes#134773.
     """
-    # Imported late: the schemas use several megabytes and are needed only without an exact match.
-    from control_plane.api import codec, pod_defaults
-
     data: Object = revision.get("data") or {}
     template = (data.get("spec") or {}).get("template")
     if not isinstance(template, dict):

@@ -6,6 +6,7 @@ Source: k8s.io/kubernetes/pkg/controller/cronjob (cronjob_controllerv2.go, utils
 import itertools
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
+lazy from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
@@ -93,8 +94,6 @@ def time_zone(cron_job: v1.CronJob) -> tzinfo:
     name = cron_job["spec"].get("timeZone")
     if not name:
         return UTC
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # Imported late because it uses 0.8 MiB.
-
     try:
         return ZoneInfo(str(name))
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:

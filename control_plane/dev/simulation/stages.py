@@ -20,6 +20,7 @@ from control_plane.component_base.flags import UsageError
 from control_plane.dev.simulation import jq as simulation_jq
 from control_plane.dev.simulation import template
 from control_plane.lib.duration import parse_duration
+lazy from control_plane.lib.cel import environment, errors, types
 
 API_VERSION = "kwok.x-k8s.io/v1alpha1"
 
@@ -245,9 +246,6 @@ def _compile_value_source(source: ValueFrom | None) -> Finder:
 
 def _compile_cel_expression(source: str) -> Finder:
     """Compiles a CEL expression over ``self``. It yields no values on errors such as a missing field."""
-    # Imported lazily because few Stages use CEL.
-    from control_plane.lib.cel import environment, errors, types
-
     try:
         program = (
             environment.Environment.kubernetes_base_environment().extend({"self": types.DYN}).compile(source)

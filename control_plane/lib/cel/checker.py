@@ -8,6 +8,7 @@ from typing import Final
 
 from control_plane.lib.cel import errors, functions, lexer, limits, syntax, types, unification
 from control_plane.lib.cel.types import Type
+lazy from control_plane.lib.cel.library import formatting
 
 #: Finds types of objects that expressions may construct.
 type StructTypes = Callable[[str], Type | None]
@@ -380,8 +381,6 @@ class _Checker:
         values = node.args[0] if node.args else None
         if not isinstance(node.target, syntax.Literal) or not isinstance(values, syntax.ListNode):
             return
-        from control_plane.lib.cel.library import formatting
-
         element_types = [
             unification.substitute(self.type_substitutions, element.type, free_to_dyn=True)
             for element in values.elements

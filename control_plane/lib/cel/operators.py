@@ -22,7 +22,9 @@ from control_plane.lib.cel.values import (
     SetList,
     Timestamp,
     Uint,
+    format_double,
 )
+lazy from control_plane.lib.cel.functions import type_of
 
 _MIN_INT: Final = -(2**63)
 _MAX_INT: Final = 2**63 - 1
@@ -315,15 +317,11 @@ def _to_list_index(key: Any) -> int:
         if key == int(key):
             return int(key)
         raise EvaluationError(f"unsupported index value {format_value(key)} in list")
-    from control_plane.lib.cel.functions import type_of
-
     raise EvaluationError(f"unsupported index type '{type_of(key).runtime_name}' in list")
 
 
 def format_value(value: Any) -> str:
     """Formats a value for an error message."""
-    from control_plane.lib.cel.values import format_double
-
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):

@@ -6,6 +6,8 @@ Source: github.com/google/re2/wiki/Syntax; the package google-re2 is RE2 itself.
 from collections.abc import Callable
 from typing import Any, Final
 
+lazy import re2  # type: ignore[import-untyped]
+
 from control_plane.api import memo
 from control_plane.lib.cel.errors import EvaluationError
 
@@ -28,8 +30,6 @@ def compile_pattern(pattern: str) -> Any:
 
     Raises: EvaluationError with Go's wording.
     """
-    import re2  # type: ignore[import-untyped]
-
     options = re2.Options()
     options.log_errors = False
     options.max_mem = 8 << 20
@@ -50,8 +50,6 @@ def compile_matcher(pattern: str) -> Callable[[str], bool]:
 
     Raises: EvaluationError with Go's wording.
     """
-    import re2
-
     # The package's search() takes several times as long, to build a match object that nobody reads.
     match, anywhere = compile_pattern(pattern)._regexp.Match, re2._Anchor.UNANCHORED
 

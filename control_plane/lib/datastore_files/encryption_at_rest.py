@@ -15,6 +15,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher as BlockCipher
 from cryptography.hazmat.primitives.ciphers import algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+lazy from nacl import secret
+lazy from nacl.exceptions import CryptoError
 
 _GCM_NONCE = 12
 _GCM_TAG = 16
@@ -98,16 +100,12 @@ class SecretBox:
     """XSalsa20 and Poly1305: nonce, then the box."""
 
     def __init__(self, key: bytes) -> None:
-        from nacl import secret  # libsodium is loaded only where it is asked for
-
         self._box = secret.SecretBox(key)
 
     def encrypt(self, context: bytes, value: bytes) -> bytes:
         return bytes(self._box.encrypt(value))
 
     def decrypt(self, context: bytes, value: bytes) -> bytes:
-        from nacl.exceptions import CryptoError
-
         if len(value) < self._box.NONCE_SIZE:
             raise CipherError("the stored data was shorter than the required size")
         try:

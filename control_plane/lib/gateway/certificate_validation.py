@@ -5,9 +5,14 @@ import binascii
 import functools
 import ssl
 
+lazy from cryptography import exceptions, x509
+lazy from cryptography.hazmat.primitives import serialization
+lazy from cryptography.hazmat.primitives.asymmetric import rsa
+
 from control_plane.api.meta import Object
 from control_plane.lib.gateway import limits
 from control_plane.lib.tls import chain as tls_chain
+lazy from control_plane.api import certificate_names
 
 
 class InvalidCertificate(ValueError):
@@ -36,10 +41,6 @@ def tls_secret_pem(secret: Object) -> bytes:
 @functools.lru_cache(maxsize=1024)
 def certificate_host_names(pem: bytes) -> tuple[str, ...]:
     """Returns the DNS names and common names of the first certificate, which HAProxy serves it for."""
-    from cryptography import x509
-
-    from control_plane.api import certificate_names
-
     try:
         leaf = x509.load_pem_x509_certificate(pem)
         names = [str(name.value) for name in leaf.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
@@ -80,9 +81,6 @@ def client_ca_of(secret: Object) -> tuple[bytes, bytes]:
 @functools.lru_cache(maxsize=64)
 def _normalize_crls(pem: bytes) -> bytes:
     """Validates and re-encodes CRLs. Raises: InvalidCertificate."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import serialization
-
     pem_header = b"-----BEGIN X509 CRL-----"
     try:
         crls = [x509.load_pem_x509_crl(pem_header + block) for block in pem.split(pem_header)[1:] or [b""]]
@@ -97,9 +95,6 @@ def _normalize_ca_bundle(bundle: bytes) -> bytes:
 
     Raises: InvalidCertificate.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives import serialization
-
     try:
         certificates = x509.load_pem_x509_certificates(bundle)
         pem = b"".join(dict.fromkeys(cert.public_bytes(serialization.Encoding.PEM) for cert in certificates))
@@ -115,11 +110,6 @@ def _normalize_key_pair(certificate: bytes, key: bytes) -> bytes:
 
     Raises: InvalidCertificate.
     """
-    # Imported lazily, which saves 10 MiB in gateways without certificates.
-    from cryptography import exceptions, x509
-    from cryptography.hazmat.primitives import serialization
-    from cryptography.hazmat.primitives.asymmetric import rsa
-
     try:
         chain = x509.load_pem_x509_certificates(certificate)
     except (ValueError, x509.InvalidVersion) as error:

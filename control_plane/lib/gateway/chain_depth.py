@@ -8,13 +8,12 @@ Source: RFC 5280, 4.2.1.9; OpenSSL's SSL_CTX_set_verify_depth, which NGINX calls
 """
 
 import functools
-from typing import TYPE_CHECKING
+
+lazy from cryptography import exceptions, x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from control_plane.lib.gateway.certificate_validation import InvalidCertificate
-
-if TYPE_CHECKING:
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 
 def limit(bundle: bytes, depth: int | None) -> bytes:
@@ -24,9 +23,6 @@ def limit(bundle: bytes, depth: int | None) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def _limit_bundle(bundle: bytes, depth: int) -> bytes:
-    from cryptography import exceptions, x509
-    from cryptography.hazmat.primitives import serialization
-
     try:
         certificates = [_limit_root(item, depth) for item in x509.load_pem_x509_certificates(bundle)]
     except (
@@ -41,10 +37,6 @@ def _limit_bundle(bundle: bytes, depth: int) -> bytes:
 
 
 def _limit_root(root: x509.Certificate, depth: int) -> x509.Certificate:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-
     if root.subject != root.issuer:  # A chain cannot end here.
         return root
     extensions = []
@@ -76,8 +68,6 @@ def _limit_root(root: x509.Certificate, depth: int) -> x509.Certificate:
 def _throwaway_key(
     algorithm: str,
 ) -> rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey:
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-
     if algorithm == "rsa":
         return rsa.generate_private_key(65537, 2048)
     return (

@@ -3,6 +3,7 @@
 import contextlib
 import ssl
 import sys
+lazy import tempfile
 
 from control_plane.lib import linux_descriptors
 
@@ -20,8 +21,6 @@ def load(context: ssl.SSLContext, pem: bytes) -> None:
             memory.write(pem)
             context.load_cert_chain(f"/proc/self/fd/{memory.fileno()}")
             return
-    import tempfile
-
     with tempfile.NamedTemporaryFile(prefix="chain-", buffering=0) as file:
         file.write(pem)
         context.load_cert_chain(file.name)

@@ -8,7 +8,6 @@ Source: k8s.io/apiserver/pkg/authentication/request/x509 (CommonNameUserConversi
 import functools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 import msgspec
@@ -16,9 +15,7 @@ import msgspec
 from control_plane.api import errors, memo, node_credentials
 from control_plane.api.user_info import UserInfo
 from control_plane.lib.tls.peer_certificate import PeerCertificate
-
-if TYPE_CHECKING:
-    from control_plane.lib.tls.chain_verification import CertificateAuthorities, ClientCertificate
+lazy from control_plane.lib.tls.chain_verification import CertificateAuthorities, ClientCertificate
 
 CREDENTIAL_ID = "authentication.kubernetes.io/credential-id"
 #: As many as ``chain_verification`` keeps.

@@ -7,6 +7,7 @@ keep the system's defaults.
 Source: SSL_CTX_set1_groups_list(3), SSL_CTX_set_mode(3), Modules/_ssl.c (PySSLContext).
 """
 
+import _ssl
 import ctypes
 import functools
 import ssl
@@ -59,8 +60,6 @@ def ssl_ctx_pointer(context: ssl.SSLContext) -> ctypes.c_void_p:
 @functools.cache
 def load_library() -> ctypes.CDLL | None:
     """The OpenSSL that the ``ssl`` module is linked with, or None if the self-test fails."""
-    import _ssl
-
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         openssl = ctypes.CDLL(getattr(_ssl, "__file__", None))

@@ -16,6 +16,10 @@ import urllib.request
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+lazy import boto3
+lazy import botocore.config
+lazy import botocore.exceptions
+
 _METADATA_ADDRESS = "169.254.169.254"
 _TIMEOUT = 10
 #: Azure's registries expect this user name with a refresh token, which is valid for three hours.
@@ -33,11 +37,6 @@ class Credentials(NamedTuple):
 
 
 def _elastic_container_registry(host: str) -> Credentials:
-    # Only nodes in AWS have this library.
-    import boto3
-    import botocore.config
-    import botocore.exceptions
-
     config = botocore.config.Config(
         connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT, retries={"mode": "standard", "max_attempts": 2}
     )

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from control_plane.api import quantity
+lazy from control_plane.node.kubelet.volumes import selinux
 
 _ARCHITECTURES: Final = {
     "x86_64": "amd64",
@@ -148,9 +149,6 @@ def is_apparmor_enabled(sysfs: str = "/sys") -> bool:
 def _selinux_files_context() -> str | None:
     if not os.path.exists("/sys/fs/selinux/enforce"):
         return None
-    # Imported lazily because few machines use SELinux.
-    from control_plane.node.kubelet.volumes import selinux
-
     return selinux.container_file_context()
 
 

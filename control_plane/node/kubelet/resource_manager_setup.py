@@ -11,6 +11,7 @@ from control_plane.node.kubelet.devices.default_placement import Placement
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import pleg
+lazy from control_plane.node.kubelet.managers import checkpoint, errors, placement
 
 _STATE_FILES: Final = (("cpu_manager_state", "CPU", "none"), ("memory_manager_state", "memory", "None"))
 """Each checkpoint's file name, manager and default policy name."""
@@ -37,8 +38,6 @@ def build_placement(
     if {policy.lower() for policy in policies} == {"none"}:
         _check_stale_checkpoints(options.root_dir)
         return Placement(devices)
-    from control_plane.node.kubelet.managers import placement
-
     return placement.ManagedPlacement(options, devices, runtime, status, clock, active_uids, reserved)
 
 
@@ -50,8 +49,6 @@ def _check_stale_checkpoints(root_dir: str) -> None:
     for name, manager_name, policy in _STATE_FILES:
         path = os.path.join(root_dir, name)
         if os.path.exists(path):
-            from control_plane.node.kubelet.managers import checkpoint, errors
-
             try:
                 checkpoint.check_checkpoint_policy(path, manager_name, policy)
             except errors.StateMismatch as error:

@@ -7,7 +7,7 @@ import json
 import logging
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -16,9 +16,8 @@ from control_plane.component_base.kubelet_configuration import KubeletConfigurat
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import metrics, pod_util
-
-if TYPE_CHECKING:
-    from control_plane.node.kubelet.node.logind import Logind
+lazy from control_plane.node.kubelet.node import logind
+lazy from control_plane.node.kubelet.node.logind import Logind
 
 log = logging.getLogger(__name__)
 
@@ -60,9 +59,6 @@ def group_pods_by_priority(
 
 
 def _connect_logind(clock: Clock) -> Logind:
-    # Imported lazily to save memory on nodes that do not need D-Bus.
-    from control_plane.node.kubelet.node import logind
-
     return logind.Logind(clock)
 
 

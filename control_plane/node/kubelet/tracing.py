@@ -7,16 +7,16 @@ k8s.io/cri-client/pkg/remote_runtime.go, OpenTelemetry's conventions for gRPC.
 import contextlib
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+
+lazy from opentelemetry.sdk.trace import TracerProvider
+lazy from opentelemetry.trace import SpanKind
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from control_plane.api import meta, v1
 from control_plane.component_base import tracing
 from control_plane.component_base.kubelet_configuration import Tracing
 from control_plane.lib.grpc.channel import Metadata
 from control_plane.lib.grpc.status import RpcError
-
-if TYPE_CHECKING:
-    from opentelemetry.sdk.trace import TracerProvider
 
 log = logging.getLogger(__name__)
 
@@ -52,9 +52,6 @@ class Spans:
         if self._tracer is None:
             yield ()
             return
-        from opentelemetry.trace import SpanKind
-        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
         name = path.removeprefix("/")
         attributes = {"rpc.method": name, "rpc.system.name": "grpc"}
         with self._tracer.start_as_current_span(name, kind=SpanKind.CLIENT, attributes=attributes) as span:

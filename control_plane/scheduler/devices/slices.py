@@ -14,6 +14,8 @@ import msgspec
 from control_plane.api import device_taints, quantity, v1
 from control_plane.api.meta import Object, ObjectKey, key_of, name_of, resource_version_of, uid_of
 from control_plane.api.node_affinity import matches_term
+lazy from control_plane.lib.cel import devices as selectors
+lazy from control_plane.lib.cel.errors import CompileError, EvaluationError
 
 type Counters = dict[tuple[str, str], Fraction]
 INVALID_POOL: Final = "invalid"
@@ -61,10 +63,6 @@ class Device(msgspec.Struct, eq=False):
         return cached_match
 
     def _evaluate_selector(self, expression: str) -> bool | str:
-        # Imported late so that clusters without devices never load CEL.
-        from control_plane.lib.cel import devices as selectors
-        from control_plane.lib.cel.errors import CompileError, EvaluationError
-
         try:
             if self._cel_variable is None:
                 self._cel_variable = selectors.build_device_variable(self.id.driver, self.spec)

@@ -10,19 +10,22 @@ import socket
 import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import subprocess
+lazy import urllib.request
 
 import msgspec
+lazy import pulumi
+lazy import semver
+lazy from pulumi import automation
+lazy from pulumi.automation import _cmd, errors
 
 from kubeforge import waiting
 from kubeforge.providers import interface
 from kubeforge.providers.stacks import error_hints, interrupted_runs, state_checks
 from kubeforge.state import local as states
-
-if TYPE_CHECKING:
-    from pulumi import automation
-
-    from kubeforge.providers.stacks import engine_process
+lazy from control_plane.lib.tls import trust as tls_trust
+lazy from kubeforge.providers.stacks import engine_process
 
 PROJECT = "kubeforge"
 OUTPUT = "cluster"
@@ -75,11 +78,6 @@ def find_engine() -> engine_process.Command:
     """
     # Keep gRPC's messages about closed connections out of our output.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    import semver
-    from pulumi.automation import _cmd, errors
-
-    from kubeforge.providers.stacks import engine_process
-
     version = str(_cmd.sdk_version)  # type: ignore[attr-defined]  # not exported, and used by nobody else
     # The installers use ~/.pulumi even if PULUMI_HOME is set.
     homes = [Path(home) for home in (os.environ.get("PULUMI_HOME"), Path.home() / ".pulumi") if home]
@@ -108,14 +106,6 @@ def install_engine() -> None:
 
     Raises: interface.ProvisionError.
     """
-    import subprocess
-    import urllib.request
-
-    from pulumi import automation
-    from pulumi.automation import errors
-
-    from control_plane.lib.tls import trust as tls_trust
-
     # The SDK downloads its installer with urllib's default opener.
     handler = urllib.request.HTTPSHandler(context=tls_trust.client_context())
     urllib.request.install_opener(urllib.request.build_opener(handler))
@@ -205,10 +195,6 @@ class Stack:
         return f"file://{directory}"
 
     def _open_stack(self, watch: _EventCollector) -> engine_process.Stack:
-        from pulumi import automation
-
-        from kubeforge.providers.stacks import engine_process
-
         # An empty stack must not be created here, or it could be shared instead of the real one.
         if self._expected.has_machines and not self._backend_url and not self._has_local_state():
             raise state_checks.missing_state_error("", self.directory)
@@ -221,8 +207,6 @@ class Stack:
         passphrase = self._ensure_passphrase_file()
 
         def pulumi_program() -> None:
-            import pulumi
-
             with warnings.catch_warnings():
                 # The SDKs' lazily loaded modules warn about their own deprecated names.
                 warnings.simplefilter("ignore", DeprecationWarning)
@@ -252,8 +236,6 @@ class Stack:
 
     def _protect_resource(self, args: Any) -> Any:
         """Protect the `kept` resources from deletion and replacement."""
-        import pulumi
-
         if (args.type_, args.name) not in self._protected_resources:
             return None
         opts = pulumi.ResourceOptions.merge(args.opts, pulumi.ResourceOptions(protect=True))
@@ -271,8 +253,6 @@ class Stack:
         `release` lists the types and names to unprotect, or is None for all. Resources of the type
         `retained_type` are retained on deletion.
         """
-        from pulumi import automation
-
         exported_state = stack.export_encrypted()
         self._check_state(exported_state)
         if interrupted_runs.pending_creations(exported_state.deployment or {}):
@@ -292,8 +272,6 @@ class Stack:
         self, stack: engine_process.Stack, pending_creations: Sequence[interrupted_runs.PendingCreation]
     ) -> dict[str, str]:
         """Return the IDs of the pending resources that exist in the cloud, by URN."""
-        from pulumi.automation import errors
-
         cloud_ids: dict[str, str] = {}
         completed_flags = []
 
@@ -390,8 +368,6 @@ class Stack:
         self._run(watch, run_destroy)
 
     def _run(self, watch: _EventCollector, action: Callable[[engine_process.Stack], Any]) -> Any:
-        from pulumi.automation import errors
-
         # A passphrase in the user's environment would override the cluster's file.
         user_passphrase = os.environ.pop("PULUMI_CONFIG_PASSPHRASE", None)
         try:

@@ -11,6 +11,8 @@ import msgspec
 
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
+lazy from kubeforge.pulumi.aws import account
+lazy from kubeforge.pulumi.aws import cluster as component
 
 INSTANCE = "aws:ec2/instance:Instance"
 #: The resource type that starts stopped machines.
@@ -37,9 +39,6 @@ def build(
     rule_names: Mapping[str, str] | None = None,
 ) -> Any:
     """Create the component. This runs as the Pulumi program."""
-    from kubeforge.pulumi.aws import account
-    from kubeforge.pulumi.aws import cluster as component
-
     account.check_quotas(settings.region, machines)
     zones = account.select_zones(settings, machines)
     # The SSH key is unique to the cluster, so its hash identifies the stack.
@@ -60,8 +59,6 @@ def build(
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
     """Return the ID of a resource from an interrupted run, if it exists. Runs in the Pulumi program."""
-    from kubeforge.pulumi.aws import account
-
     return account.find_resource_id(kind, inputs)
 
 

@@ -5,8 +5,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+lazy import pulumi
+lazy import pulumi_azure_native as azure
+
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
+lazy from kubeforge.pulumi.azure import cluster as component
+lazy from kubeforge.pulumi.azure import power, quotas
 
 INSTANCE = "azure-native:compute:VirtualMachine"
 #: The output that tells a VM from an earlier one of the same name.
@@ -54,11 +59,6 @@ def build(
     existing: Sequence[cloud.CloudMachine] = (),
 ) -> Any:
     """Create the component. This runs as the Pulumi program. `existing` has the last run's machines."""
-    import pulumi
-
-    from kubeforge.pulumi.azure import cluster as component
-    from kubeforge.pulumi.azure import power, quotas
-
     zones = cloud_layout.effective_zones("azure", settings)
     quotas.check(_subscription_id(), settings.region, machines, zones, existing)
     azure_cluster = component.AzureCluster(cluster, settings, ssh_public_key, machines=machines)
@@ -84,9 +84,6 @@ def _resource_group_id(name: str) -> str:
 
 
 def _subscription_id() -> str:
-    import pulumi
-    import pulumi_azure_native as azure
-
     subscription = pulumi.Config("azure-native").get("subscriptionId")
     return str(subscription or azure.authorization.get_client_config().subscription_id)
 

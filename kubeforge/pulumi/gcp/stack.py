@@ -5,8 +5,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+lazy import pulumi
+
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
+lazy from kubeforge.pulumi.gcp import cluster as component
 
 INSTANCE = "gcp:compute/instance:Instance"
 #: The output that tells an instance from an earlier one of the same name.
@@ -47,8 +50,6 @@ def build(
     machines: Sequence[cloud_layout.PlannedMachine],
 ) -> Any:
     """Create the component. This runs as the Pulumi program."""
-    from kubeforge.pulumi.gcp import cluster as component
-
     return component.GcpCluster(cluster, settings, ssh_public_key, machines=machines)
 
 
@@ -60,8 +61,6 @@ def find(kind: str, inputs: Mapping[str, Any]) -> str:
     template = _RESOURCE_ID_TEMPLATES.get(kind.removeprefix("gcp:"))
     if template is None:
         return ""
-    import pulumi
-
     project = inputs.get("project") or pulumi.Config("gcp").require("project")
     root = "" if kind.endswith(":RouterNat") else "projects/"
     return f"{root}{project}/" + template.format_map({**inputs, "project": project})

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
+lazy import pysequoia
 
 from kubeforge import errors, paths
 from kubeforge.software import apt_sources
@@ -119,8 +120,6 @@ class Archive:
 
     def _release(self, suite: str, arch: str) -> str:
         """Return the signed part of a suite's InRelease file."""
-        import pysequoia  # Few commands need it.
-
         if suite in self._releases:
             return self._releases[suite]
         url = f"{self._urls[suite]}/dists/{suite}/InRelease"
@@ -146,8 +145,6 @@ class Archive:
 
     def _save_keys(self, directory: Path, arch: str) -> None:
         """Take the pinned keys from the mirror's keyring package, which cannot be verified yet."""
-        import pysequoia
-
         suite = contents.SUITE
         release = self._get(f"{self._urls[suite]}/dists/{suite}/InRelease").decode(errors="replace")
         keys: dict[str, bytes] = {}

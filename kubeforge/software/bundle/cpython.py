@@ -12,6 +12,8 @@ from pathlib import Path, PurePosixPath
 from typing import Annotated, Final
 
 import msgspec
+lazy import rattler
+lazy from rattler import Version
 
 from kubeforge import errors, fan_out, resources
 from kubeforge.config import software
@@ -61,8 +63,6 @@ class Lock(msgspec.Struct, frozen=True, order=True):
         """Return the packages that are newer here. A mirror that lags behind has none."""
         if self == old:
             return []
-        from rattler import Version
-
         versions = {package.name: Version(package.version) for package in old.packages}
         pairs = [(item, Version(item.version)) for item in self.packages if item.name in versions]
         if any(version < versions[item.name] for item, version in pairs):
@@ -79,8 +79,6 @@ def pinned(architecture: str) -> Lock:
 
 def newest(architecture: str, mirror: str = "", seconds: float = _LOOKUP_SECONDS) -> Lock:
     """Ask the channel for its newest patch release. Raises: errors.BundleError."""
-    import rattler
-
     system = [
         rattler.GenericVirtualPackage(
             rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0")

@@ -1,5 +1,6 @@
 """Installed services skip the imports that they do not need."""
 
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -7,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import control_plane
 from control_plane.scheduler import custom_plugins
 
 _SCRIPTS = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]["scripts"]
@@ -85,3 +87,24 @@ print(application._atomic_paths(schema.type_of_definition("io.k8s.api.core.v1.Po
 """
     output = run_script(tmp_path / "kube-apiserver", "kube-apiserver", after=code)
     assert "['.spec.containers[0].args']" in output
+
+
+def test_running_service_imports_from_its_own_release_after_an_upgrade_switches_the_symlink(tmp_path):
+    for release in ("old", "new"):
+        package = tmp_path / release / "control_plane"
+        (package / "early").mkdir(parents=True)
+        shutil.copy(control_plane.__file__, package)
+        (package / "early/__init__.py").touch()
+        for module in ("late.py", "early/late.py"):
+            (package / module).write_text(f"RELEASE = {release!r}")
+        (package / "service.py").write_text(
+            "import os\nimport control_plane.early\n"
+            "lazy from control_plane import late\nlazy from control_plane.early import late as nested\n"
+            "os.replace('next', 'venv')\nprint(late.RELEASE, nested.RELEASE)"
+        )
+    (tmp_path / "venv").symlink_to("old")
+    (tmp_path / "next").symlink_to("new")
+    command = [sys.executable, "-S", "-m", "control_plane.service"]
+    environment = {"PYTHONPATH": str(tmp_path / "venv")}
+    output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=60)
+    assert output.split() == ["old", "old"]

@@ -15,6 +15,7 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.component_base import configfile
 from control_plane.lib.clock import Clock
 from control_plane.lib.duration import format_duration
+lazy from control_plane.apiserver.webhook import error_messages, kubeconfig, review_status
 
 API_VERSION: Final = "imagepolicy.k8s.io/v1alpha1"
 AUDIT_PREFIX: Final = "imagepolicywebhook.image-policy.k8s.io/"
@@ -147,11 +148,6 @@ class ImagePolicyWebhook(plugin.Plugin):
             "spec": review_spec,
             "status": {"allowed": False},
         }
-        from control_plane.apiserver.webhook import (
-            error_messages,
-            review_status,
-        )  # Only needed with a webhook.
-
         try:
             status = review_status.read(await self._webhook_client.post(review, TIMEOUT_SECONDS))
         except error_messages.CallFailed as error:
@@ -178,8 +174,6 @@ def build_plugin(document: Object | None, clock: Clock) -> ImagePolicyWebhook:
 
     Raises: UsageError, ValueError for a configuration or a kubeconfig that cannot be used.
     """
-    from control_plane.apiserver.webhook import kubeconfig  # only where a webhook is configured
-
     policy = read_configuration(document)
     backoff = kubeconfig.RetryPolicy(duration=policy.retry_backoff)
     webhook = kubeconfig.webhook_from_kubeconfig(policy.kubeconfig, timeout=TIMEOUT_SECONDS, backoff=backoff)

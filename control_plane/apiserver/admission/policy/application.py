@@ -3,7 +3,7 @@
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch/{json_patch,smd}.go.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from control_plane.api import errors, patch
 from control_plane.api.meta import Object
@@ -12,9 +12,7 @@ from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import matching
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.admission.policy.selection import Kinds
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.admission.policy import evaluation
+lazy from control_plane.apiserver.admission.policy import evaluation
 
 
 class NotApplicable(Exception):

@@ -4,7 +4,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (CreateAdmissionR
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import expressions, matching
@@ -14,10 +13,8 @@ from control_plane.apiserver.admission.policy.source import Hook
 from control_plane.apiserver.admission.webhook import review
 from control_plane.apiserver.admission.webhook.metrics import METRICS
 from control_plane.apiserver.authorization.interface import Authorizer
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.admission.policy import evaluation
-    from control_plane.lib.cel.library import authz
+lazy from control_plane.apiserver.admission.policy import evaluation
+lazy from control_plane.lib.cel.library import authz
 
 _OMITTED_REQUEST_FIELDS = ("uid", "object", "oldObject")
 
@@ -25,8 +22,6 @@ _OMITTED_REQUEST_FIELDS = ("uid", "object", "oldObject")
 def get_evaluator(hook: Hook) -> evaluation.Evaluator:
     """Returns the policy's evaluator, which is compiled on first use."""
     if hook.evaluator is None:
-        from control_plane.apiserver.admission.policy import evaluation
-
         hook.evaluator = evaluation.Evaluator(hook.policy)
     cached_evaluator: evaluation.Evaluator = hook.evaluator
     return cached_evaluator
@@ -50,9 +45,6 @@ class Invocations:
         namespace: Object | None,
         authorizer: Authorizer,
     ) -> None:
-        from control_plane.apiserver.admission.policy import evaluation
-        from control_plane.lib.cel.library import authz
-
         self._attributes = attributes
         self._kind_resolver = kinds
         self._namespace = namespace
@@ -64,8 +56,6 @@ class Invocations:
 
         Raises: StatusError if the object cannot be converted.
         """
-        from control_plane.apiserver.admission.policy import evaluation
-
         attributes, matched_resource = self._attributes, policy_call.matched
         requested_resource = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object

@@ -18,6 +18,7 @@ from control_plane.apiserver.admission.policy.metrics import MUTATING
 from control_plane.apiserver.admission.policy.source import Source
 from control_plane.apiserver.admission.webhook import mutating as webhooks
 from control_plane.apiserver.authorization.interface import Authorizer
+lazy from control_plane.apiserver.admission.policy import evaluation
 
 NAME = "MutatingAdmissionPolicy"
 POLICIES = "mutatingadmissionpolicies"
@@ -132,8 +133,6 @@ class MutatingAdmissionPolicy(plugin.Plugin):
 
         Raises: _Failed, StatusError.
         """
-        from control_plane.apiserver.admission.policy import evaluation
-
         evaluator = invocation.get_evaluator(policy_call.hook)
         inputs = await invocations.build_inputs(policy_call)
         initial_inputs = inputs

@@ -16,6 +16,7 @@ from control_plane.apiserver.authorization.interface import Authorizer
 from control_plane.apiserver.webhook import client, credentials, resolver
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
+lazy from control_plane.apiserver.admission.webhook import conditions
 
 _KINDS = (
     ("apiserver.config.k8s.io/v1", "WebhookAdmissionConfiguration"),
@@ -77,8 +78,6 @@ class LazyConditions:
         old: Object | None,
     ) -> bool:
         if self._condition_matcher is None:
-            from control_plane.apiserver.admission.webhook import conditions
-
             self._condition_matcher = conditions.Conditions(self._authorizer)
         return await self._condition_matcher.match(webhook, attributes, matched, obj, old)
 

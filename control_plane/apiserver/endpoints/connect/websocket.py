@@ -12,6 +12,9 @@ import hashlib
 import struct
 from collections.abc import Callable
 
+lazy from websockets import exceptions, frames
+lazy from websockets.streams import StreamReader
+
 from control_plane.api import errors, go_base64, limits
 from control_plane.apiserver import http
 
@@ -67,8 +70,6 @@ class WebSocket:
     """Sends and receives messages, and handles fragmentation, pings and the closing handshake."""
 
     def __init__(self, raw: http.RawStream) -> None:
-        from websockets.streams import StreamReader
-
         self._raw_stream = raw
         self._reader = StreamReader()
         self._closed = False
@@ -112,8 +113,6 @@ class WebSocket:
         return bool(data)
 
     async def _read_frame(self) -> tuple[bool, int, bytes] | None:
-        from websockets import exceptions, frames
-
         if not self._reader.buffer and not await self._fill_buffer():
             return None
         is_control_frame = self._reader.buffer[0] & 0x08
@@ -137,8 +136,6 @@ class WebSocket:
         await self._send_frame(TEXT if text else BINARY, data)
 
     async def _send_frame(self, opcode: int, data: bytes) -> None:
-        from websockets import frames
-
         if not self._closed:
             await self._raw_stream.write(frames.Frame(frames.Opcode(opcode), data).serialize(mask=False))
 

@@ -5,17 +5,16 @@ Source: kubernetes/kubernetes pkg/apis/admissionregistration/validation/validati
 
 import re
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, conditions, webhooks
 from control_plane.apiserver.registry.validation.common import FieldErrors
-
-if TYPE_CHECKING:
-    from control_plane.lib.cel import admission
-    from control_plane.lib.cel.types import Type
+lazy from control_plane.lib.cel import admission
+lazy from control_plane.lib.cel import errors as cel_errors
+lazy from control_plane.lib.cel.types import Type
 
 _MAX_ANNOTATIONS = 20
 _MAX_ANNOTATION_EXPRESSION = 5 * 1024
@@ -102,10 +101,6 @@ class _ExpressionValidator:
     """Compiles the expressions of one policy, variables before those that use them."""
 
     def __init__(self, params: bool, mutation: bool, composed: bool, field_errors: FieldErrors) -> None:
-        from control_plane.lib.cel import admission, errors
-
-        self.cel_admission = admission
-        self.compile_error_type = errors.CompileError
         self.field_errors = field_errors
         self.is_mutating = mutation
         self.compiler = admission.create_compiler(params=params, mutation=mutation, composed=composed)
@@ -114,7 +109,7 @@ class _ExpressionValidator:
     def check(self, path: str, source: str, compile_: Callable[[], object]) -> None:
         try:
             compile_()
-        except self.compile_error_type as error:
+        except cel_errors.CompileError as error:
             self.field_errors.append(errors.field_invalid(path, source, str(error)))
 
     def validate_expression(
@@ -130,9 +125,6 @@ def validate_match_conditions(
     compiler: admission.Compiler | None = None,
 ) -> None:
     """Validates match conditions. The default ``compiler`` has no ``params`` variable."""
-    from control_plane.lib.cel import admission
-    from control_plane.lib.cel import errors as cel_errors
-
     compiler = compiler or admission.create_compiler(params=False)
     if len(condition_list) > _MAX_CONDITIONS:
         field_errors.append(errors.field_too_many(path, len(condition_list), _MAX_CONDITIONS))
@@ -201,7 +193,7 @@ def _validate_variable(variable: Object, path: str, expressions: _ExpressionVali
 
 
 def _validate_validation_rule(validation: Object, path: str, expressions: _ExpressionValidator) -> None:
-    field_errors, admission = expressions.field_errors, expressions.cel_admission
+    field_errors = expressions.field_errors
     source = validation.get("expression") or ""
     if not source.strip():
         field_errors.append(errors.field_required(f"{path}.expression", "expression is not specified"))
@@ -249,7 +241,7 @@ def _validate_audit_annotations(items: Sequence[Any], policy: str, expressions: 
             text = f"must not exceed {_MAX_ANNOTATION_EXPRESSION} bytes in length"
             field_errors.append(errors.field_required(field_path, text))
         else:
-            expressions.validate_expression(field_path, stripped_source, expressions.cel_admission.ANNOTATION)
+            expressions.validate_expression(field_path, stripped_source, admission.ANNOTATION)
         if key in keys:
             field_errors.append(errors.field_duplicate(f"{path}.key", key))
         keys.add(key)
@@ -308,7 +300,7 @@ def validate_mutating_policy(obj: Object, old: Object | None = None) -> list[Fie
 
 
 def _validate_mutation(mutation: Object, path: str, expressions: _ExpressionValidator) -> None:
-    field_errors, admission = expressions.field_errors, expressions.cel_admission
+    field_errors = expressions.field_errors
     mutation_type = mutation.get("patchType") or ""
     fields = {"ApplyConfiguration": "applyConfiguration", "JSONPatch": "jsonPatch"}
     if not mutation_type:

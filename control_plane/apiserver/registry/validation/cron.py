@@ -3,6 +3,8 @@
 Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go.
 """
 
+lazy import zoneinfo
+
 from control_plane.lib import cron
 
 
@@ -20,8 +22,6 @@ def time_zone_error(zone: str) -> str:
         return "timeZone must be nil or non-empty string"
     if zone.lower() == "local":
         return "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
-    import zoneinfo  # Imported on demand because it takes 0.8 MiB.
-
     try:
         zoneinfo.ZoneInfo(zone)
     except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:

@@ -13,6 +13,8 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, objectmeta
 from control_plane.apiserver.registry.validation.common import FieldErrors
+lazy from control_plane.lib.cel import devices
+lazy from control_plane.lib.cel.errors import CompileError
 
 _MAX_REQUESTS: Final = 32
 _MAX_SELECTORS: Final = 32
@@ -299,9 +301,6 @@ def _validate_device_selector(selector: Object, path: str, field_errors: FieldEr
 
 
 def _validate_cel_expression(source: str, path: str, field_errors: FieldErrors) -> None:
-    from control_plane.lib.cel import devices
-    from control_plane.lib.cel.errors import CompileError
-
     try:
         devices.compile_selector(source)
     except CompileError as error:

@@ -16,6 +16,8 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import FieldErrors
+lazy from control_plane.lib.cel import admission
+lazy from control_plane.lib.cel.errors import CompileError
 
 OPERATIONS = ("*", "CONNECT", "CREATE", "DELETE", "UPDATE")
 SCOPES = ("*", "Cluster", "Namespaced")
@@ -336,10 +338,6 @@ def validate_match_conditions(
 
 
 def _validate_match_expression(expression: str, path: str, field_errors: FieldErrors) -> None:
-    # CEL is imported on demand, because it takes memory and few configurations use it.
-    from control_plane.lib.cel import admission
-    from control_plane.lib.cel.errors import CompileError
-
     try:
         admission.create_compiler(params=False).compile(expression, admission.CONDITION)
     except CompileError as error:

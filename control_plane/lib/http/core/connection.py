@@ -26,6 +26,7 @@ from control_plane.lib.http.core.streams import RawStream, Stream
 from control_plane.lib.http.core.unsent_output import UNNAMED
 from control_plane.lib.http.core.write_buffer import WriteBuffer
 from control_plane.lib.tls.peer_certificate import PeerCertificate
+lazy from control_plane.lib.http.core import http2
 
 LINGER = 0.5
 #: More pipelined requests than this are treated as an attack.
@@ -88,9 +89,6 @@ class HttpConnection(asyncio.Protocol):
         if ssl_object is not None:
             self.certificate = self.server.peer_certificate(ssl_object)
             if ssl_object.selected_alpn_protocol() == "h2":
-                # Imported here, because only the API server offers HTTP/2.
-                from control_plane.lib.http.core import http2
-
                 http2.switch_to_http2(self, self.transport)
                 self._parser = None  # This object gets no `connection_lost` in which to break the cycle.
                 return

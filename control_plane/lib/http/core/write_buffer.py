@@ -7,12 +7,9 @@ increase.
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING
 
 from control_plane.lib.http.core.messages import WRITE_HIGH_WATER
-
-if TYPE_CHECKING:
-    from control_plane.lib.http.core.request import Server
+lazy from control_plane.lib.http.core.request import Server
 
 #: Bytes: a piece is one client's share of ``_TOTAL_PIECE_BYTES``, within these bounds.
 MIN_PIECE_BYTES = 1 << 15

@@ -22,6 +22,8 @@ from control_plane.node.kubelet.runtime.health import RuntimeHealth
 from control_plane.node.kubelet.runtime.pleg import RuntimeCache
 from control_plane.node.kubelet.tokens import TokenManager
 from control_plane.node.kubelet.tracing import Spans
+lazy from control_plane.node.kubelet.node import systemd
+lazy from control_plane.node.kubelet.pods.static_url import UrlSource
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,9 +87,6 @@ def _build_cgroup_manager(host: Host) -> CgroupManager | None:
         return None
     if driver != "systemd":
         return CgroupManager(driver, parent=config.cgroup_root)
-    # Imported lazily to save memory on nodes that do not need D-Bus.
-    from control_plane.node.kubelet.node import systemd
-
     return CgroupManager(driver, systemd.Manager(), parent=config.cgroup_root)
 
 
@@ -96,8 +95,6 @@ def _static_pod_sources(host: Host) -> Iterator[static.Source]:
     if config.static_pod_path:
         yield static.DirectorySource(config.static_pod_path, node_name, config.file_check_frequency)
     if config.static_pod_url:
-        from control_plane.node.kubelet.pods.static_url import UrlSource
-
         headers, seconds = config.static_pod_url_header, config.http_check_frequency
         yield UrlSource(config.static_pod_url, headers, node_name, seconds, host.clock)
 

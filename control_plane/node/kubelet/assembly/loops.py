@@ -19,6 +19,7 @@ from control_plane.node.kubelet.node.oom_events import OomWatcher
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.runtime.cgroups import CgroupManager
 from control_plane.node.kubelet.server.pods_api import PodsApi
+lazy from control_plane.node.kubelet.node.system_cgroups import SystemCgroups
 
 _MIRRORS_SECONDS: Final = 5.0
 
@@ -60,8 +61,6 @@ def _standalone_loops(parts: Parts) -> Loops:
     if (cgroups := base_deps.cgroups) is not None:
         loops["node-allocatable"] = lambda: _enforce_allocatable(base_deps, cgroups)
     if options.config.kubelet_cgroups or options.config.system_cgroups:
-        from control_plane.node.kubelet.node.system_cgroups import SystemCgroups
-
         system_cgroups = SystemCgroups(
             options.config.kubelet_cgroups, options.config.system_cgroups, base_deps.host.clock
         )

@@ -10,8 +10,16 @@ import asyncio
 import json
 import sys
 from typing import Any
+lazy import datetime
+lazy import ipaddress
 
 import msgspec
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+lazy from cryptography.x509.oid import ExtendedKeyUsageOID
+
+lazy from control_plane.api import certificate_names
 
 
 class KeyPair(msgspec.Struct, frozen=True):
@@ -66,10 +74,6 @@ def _handle_request(request: dict[str, Any]) -> KeyPair:
 
 
 def _make_stub_csr(key_type: str) -> KeyPair:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-
     key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
     digest: hashes.SHA256 | hashes.SHA384 | hashes.SHA512 | None = hashes.SHA256()
     match key_type:
@@ -92,16 +96,6 @@ def _make_stub_csr(key_type: str) -> KeyPair:
 
 
 def _make_key_pair(request: dict[str, Any]) -> KeyPair:
-    import datetime
-    import ipaddress
-
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509.oid import ExtendedKeyUsageOID
-
-    from control_plane.api import certificate_names
-
     key = ec.generate_private_key(ec.SECP256R1())
     subject = certificate_names.build_subject(request["cn"], request["o"])
     names: list[x509.GeneralName] = [x509.DNSName(name) for name in request["names"]]

@@ -10,6 +10,7 @@ import random
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Any, Final
+lazy import base64
 
 import yaml
 from prometheus_client import Gauge
@@ -140,8 +141,6 @@ async def _obtain_client_certificate(
 
 def write_kubeconfig(path: str, cluster: client_config.ClientConfig, certificate: str) -> None:
     """Writes a kubeconfig (mode 0600) for the bootstrap cluster that refers to the certificate file."""
-    import base64
-
     section: dict[str, Any] = {"server": cluster.server}
     if cluster.ca_file:
         section["certificate-authority"] = cluster.ca_file

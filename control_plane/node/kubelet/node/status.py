@@ -5,7 +5,7 @@ Source: kubernetes pkg/kubelet/kubelet_node_status.go, pkg/kubelet/nodestatus/se
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine as machines
@@ -15,9 +15,7 @@ from control_plane.node.kubelet.node.node_capacity import (
 )
 from control_plane.node.kubelet.node.node_status_input import Image as Image
 from control_plane.node.kubelet.node.node_status_input import NodeStatusInput as NodeStatusInput
-
-if TYPE_CHECKING:  # The simulated nodes of `kubeforge-dev` use this module, and have no protobuf.
-    from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+lazy from control_plane.node.kubelet.cri.proto import api_pb2 as cri  # `kubeforge-dev` has no protobuf.
 
 VERSION: Final = "v1.37.0"
 #: Features that the oldest kubelet within the version skew may lack (KEP-5328).

@@ -5,7 +5,6 @@ Source: kubernetes pkg/kubelet/kubelet.go (the fields of Kubelet that SyncPod us
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -37,10 +36,8 @@ from control_plane.node.kubelet.runtime import pleg as cache
 from control_plane.node.kubelet.status.manager import StatusManager
 from control_plane.node.kubelet.tracing import Spans
 from control_plane.node.kubelet.volumes import manager as volume_manager
-
-if TYPE_CHECKING:
-    from control_plane.node.kubelet import user_namespaces
-    from control_plane.node.kubelet.pods.mirror import MirrorClient
+lazy from control_plane.node.kubelet import memory_qos, user_namespaces
+lazy from control_plane.node.kubelet.pods.mirror import MirrorClient
 
 _SERVICES_SYNC_SECONDS = 10.0
 _NO_FEATURES = cri.RuntimeHandlerFeatures()
@@ -226,9 +223,6 @@ class PodServices:
         """
         if pod_util.spec_of(pod).get("hostUsers") is not False:
             return None
-        # Imported lazily because few pods use user namespaces.
-        from control_plane.node.kubelet import user_namespaces
-
         try:
             if not self._get_handler_features().get(handler, _NO_FEATURES).user_namespaces:
                 subject = f'RuntimeClass handler "{handler}"' if handler else "runtime"
@@ -286,8 +280,6 @@ class PodServices:
         if before is not None:
             limits = node_resources.max_limits(limits, cgroup_limits_for(before))
         if self._node_info.tiered_memory:
-            from control_plane.node.kubelet import memory_qos
-
             memory_min, memory_low = memory_qos.pod_memory_protection(pod)
             limits = msgspec.structs.replace(limits, memory_min=memory_min, memory_low=memory_low)
         name = cgroups.pod_cgroup_name(pod)
@@ -315,8 +307,6 @@ class PodServices:
         """
         limits = node_resources.CgroupLimits(cpu_shares=node_resources.burstable_shares(pods))
         if self._node_info.tiered_memory:
-            from control_plane.node.kubelet import memory_qos
-
             memory_min, memory_low = memory_qos.total_memory_protection(pods)
             protection_limits = node_resources.CgroupLimits(memory_min=memory_min, memory_low=memory_low)
             await manager.update_qos_cgroup(("kubepods",), protection_limits)

@@ -10,7 +10,7 @@ import math
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -26,9 +26,7 @@ from control_plane.node.kubelet.resource_claims.checkpoint import Claim as Claim
 from control_plane.node.kubelet.resource_claims.checkpoint import Device as Device
 from control_plane.node.kubelet.resource_claims.driver import VERSIONS, ClaimError, Driver, drivers_of
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
-
-if TYPE_CHECKING:
-    from control_plane.node.kubelet.resource_claims import health
+lazy from control_plane.node.kubelet.resource_claims import health
 
 log = logging.getLogger(__name__)
 
@@ -97,9 +95,6 @@ class ClaimManager:
             (health_version for health_version in _HEALTH_VERSIONS if health_version in versions), ""
         )
         if service and name not in self._health_by_driver:
-            # Imported lazily because most nodes have no such driver.
-            from control_plane.node.kubelet.resource_claims import health
-
             self._health_by_driver[name] = health.Health(
                 service, self._clock, functools.partial(self._wake_pods_using_devices, name)
             )

@@ -24,6 +24,7 @@ from control_plane.node.kubelet.runtime.security_context import (
     selinux_option,
     supplemental_groups_policy,
 )
+lazy from control_plane.node.kubelet import huge_pages, memory_qos
 
 _PROPAGATION: Final = {
     "": cri.PROPAGATION_PRIVATE,
@@ -241,9 +242,6 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
         oom_score_adj=oom_score.oom_score_adj(pod, spec, node.memory_capacity),
     )
     if any(node.huge_pages.values()):
-        # This and the next import are lazy because few machines use these features.
-        from control_plane.node.kubelet import huge_pages
-
         result.hugepage_limits.extend(huge_pages.huge_page_limits(effective_container, node.huge_pages))
     if node.enforce_cpu_limits:
         quota = resource_conversion.cpu_quota(
@@ -254,8 +252,6 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
     if node.cgroup_v2:
         result.unified["memory.oom.group"] = "0" if node.kill_alone else "1"
         if node.tiered_memory or node.throttling is not None:
-            from control_plane.node.kubelet import memory_qos
-
             qos = memory_qos.container_cgroup_settings(
                 pod,
                 spec,

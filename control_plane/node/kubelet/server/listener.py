@@ -34,6 +34,7 @@ from control_plane.node.kubelet.server import (
 from control_plane.node.kubelet.server.cadvisor import Cadvisor
 from control_plane.node.kubelet.server.stats import StatsProvider
 from control_plane.node.kubelet.server.system_logs import SystemLogs
+lazy from control_plane.node.kubelet.server import checkpoint
 
 log = logging.getLogger(__name__)
 
@@ -289,8 +290,6 @@ class Listener:
         return http.Response(page.body, page.status, page.content_type, page.headers)
 
     async def _handle_checkpoint(self, request: http.Request) -> http.Response:
-        from control_plane.node.kubelet.server import checkpoint
-
         parts = request.path.strip("/").split("/")[1:]
         if len(parts) != 3:
             raise bad_request("expected POST /checkpoint/<namespace>/<pod>/<container>")

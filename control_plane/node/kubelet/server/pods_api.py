@@ -18,6 +18,7 @@ from control_plane.lib.grpc.status import Code, RpcError
 from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.pods.workers import PodWorkers
 from control_plane.node.kubelet.status.manager import StatusManager
+lazy from control_plane.api import protobuf, protobuf_decoder, protobuf_encoder
 
 _VERSION: Final = "v1alpha1"
 _SERVICE: Final = f"/{_VERSION}.Pods/"
@@ -123,8 +124,6 @@ class PodsApi:
         return b"".join(_encode_field(1, _encode_pod(pod)) for pod in self._pods_with_status())
 
     async def _handle_get_pod(self, message: bytes) -> bytes:
-        from control_plane.api import protobuf_decoder
-
         fields = dict(protobuf_decoder.read_fields(message, 0, len(message)))
         uid = bytes(fields.get(1) or b"").decode()
         for pod in self._pods_with_status():
@@ -169,14 +168,10 @@ def _mark_not_ready(api_status: v1.PodStatus) -> v1.PodStatus:
 
 
 def _encode_pod(pod: v1.Pod) -> bytes:
-    from control_plane.api import protobuf
-
     return protobuf.encode_bare_message(dict(pod), _POD)
 
 
 def _encode_field(field_number: int, data: bytes) -> bytes:
-    from control_plane.api import protobuf_encoder
-
     return protobuf_encoder.encode_tag(field_number) + protobuf_encoder.encode_length_delimited(data)
 
 

@@ -17,6 +17,8 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import datetime
 from typing import Final
 from urllib.parse import quote
+lazy import html
+lazy import mimetypes
 
 import msgspec
 
@@ -176,9 +178,6 @@ class SystemLogs:
         return real_path if is_inside and os.path.exists(real_path) else ""
 
     def _serve_file(self, path: str) -> http.Response:
-        import html  # These take 0.4 MiB, and few kubelets ever serve a file.
-        import mimetypes
-
         real_path = self._resolve_inside_root(path)
         if not real_path:
             return http.text_response("404 page not found\n", 404)

@@ -22,6 +22,7 @@ from control_plane.node.kubelet import (
     pod_util,
 )
 from control_plane.node.kubelet.volumes import atomic_writer, mounts, nested_mounts, payload, tmpfs_size
+lazy from control_plane.node.kubelet import huge_pages
 
 #: A larger volume is written by the thread for bulk work.
 _BULK_FILES: Final = 500
@@ -90,8 +91,6 @@ class FileVolumes:
             size_limit = quantity.value(source.get("sizeLimit") or "0")
             mounts.mount_tmpfs(directory, min(self._tmpfs_bytes, size_limit or self._tmpfs_bytes))
         elif medium.startswith("HugePages") and not mounts.is_mount_point(directory):
-            from control_plane.node.kubelet import huge_pages
-
             try:
                 page_size = huge_pages.huge_page_size_bytes(self._pod, medium)
             except ValueError as error:

@@ -37,6 +37,7 @@ from control_plane.node.kubelet.volumes.failures import MountFailed as MountFail
 from control_plane.node.kubelet.volumes.failures import UnusableClaim
 from control_plane.node.kubelet.volumes.operations import Attempts, VolumeOperations
 from control_plane.node.kubelet.volumes.remote import volumes as remote
+lazy from control_plane.node.kubelet.volumes import selinux
 
 #: Plugin directories of the volume types that the kubelet fills itself.
 _PLUGINS: Final = {
@@ -238,8 +239,6 @@ class VolumeManager:
             except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
                 raise MountFailed(volume["name"], error) from error
         if self._selinux_file_context is not None:
-            from control_plane.node.kubelet.volumes import selinux
-
             needs_relabel = selinux.is_labelled_by_runtime(volume_type, mounted_volume)
             mounted_volume = msgspec.structs.replace(mounted_volume, relabel=needs_relabel)
         return (
@@ -252,8 +251,6 @@ class VolumeManager:
         """Returns the containers' SELinux labels for a volume, or None without SELinux."""
         if self._selinux_file_context is None:
             return None
-        from control_plane.node.kubelet.volumes import selinux
-
         return selinux.container_labels(self._selinux_file_context, pod, volume)
 
     async def _mount_inline(

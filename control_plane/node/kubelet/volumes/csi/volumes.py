@@ -27,6 +27,7 @@ from control_plane.node.kubelet.volumes.csi.cluster import Cluster
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.registration import Drivers
 from control_plane.node.kubelet.volumes.payload import VolumeError
+lazy from control_plane.node.kubelet.volumes import selinux
 
 log = logging.getLogger(__name__)
 
@@ -235,9 +236,6 @@ class CsiVolumes:
         """
         if not labels and not volume.selinux_label:
             return
-        # Imported lazily because few machines use SELinux.
-        from control_plane.node.kubelet.volumes import selinux
-
         volume.selinux_label = selinux.mount_label(
             labels,
             volume.selinux_label if volume.pod_uids else None,

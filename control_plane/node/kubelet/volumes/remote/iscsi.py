@@ -33,6 +33,7 @@ from control_plane.node.kubelet import offloading
 from control_plane.node.kubelet.volumes import file_systems, fs_group, mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import host, initiator
+lazy from control_plane.node.kubelet.volumes import selinux
 
 log = logging.getLogger(__name__)
 
@@ -237,8 +238,6 @@ class IscsiVolumes:
         )
         if not settings.labels and not (existing_state and existing_state.label):
             return ""
-        from control_plane.node.kubelet.volumes import selinux
-
         is_shared = existing_state is not None and bool(
             {*os.listdir(os.path.join(directory, "pods"))} - {user}
         )
