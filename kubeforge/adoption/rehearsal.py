@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
 from kubeforge.adoption import machines
 from kubeforge.inventory import model
-from kubeforge.rehearsal import configuration, runner, snapshot
+from kubeforge.rehearsal import configuration, runner
 
 
 def prepare_rehearsal(

@@ -7,12 +7,13 @@ import shlex
 from collections.abc import Sequence
 
 from control_plane.lib import rehearsal_protocol as protocol
+from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
 from kubeforge.backups import datastore
 from kubeforge.config import families, kubelets
 from kubeforge.inventory import model
 from kubeforge.objects import node_labeling
-from kubeforge.rehearsal import runner, snapshot
+from kubeforge.rehearsal import runner
 from kubeforge.remote_state import machines as remote
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states

@@ -11,10 +11,11 @@ from pathlib import Path
 import msgspec
 
 from control_plane.lib import rehearsal_protocol as protocol
+from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors, waiting
 from kubeforge.dev import launch
 from kubeforge.inventory import model
-from kubeforge.rehearsal import snapshot
+from kubeforge.rehearsal import streaming
 
 type Progress = Callable[[str, str], None]
 
@@ -48,7 +49,7 @@ def run(rehearsal: Rehearsal, known_hosts: Path, progress: Progress) -> protocol
         with _start_isolated_process(rehearsal.request) as process:
             progress("", f"taking a snapshot on {machine.name}")
             try:
-                _feed_snapshot(process, snapshot.stream_snapshot(machine, source, known_hosts), progress)
+                _feed_snapshot(process, streaming.stream_snapshot(machine, source, known_hosts), progress)
             except errors.MachineError as error:
                 problems += error.problems
                 continue

@@ -12,9 +12,10 @@ import yaml
 from control_plane.api import meta, scheme
 from control_plane.apiserver.storage.proto import etcd_pb2
 from control_plane.lib import rehearsal_protocol as protocol
+from control_plane.lib.datastore_files import snapshot
 from kubeforge.inventory import load, model
 from kubeforge.pki import encryption
-from kubeforge.rehearsal import configuration, runner, snapshot
+from kubeforge.rehearsal import configuration, runner
 from tests.component.conftest import Etcd, EtcdMember, make_pki
 from tests.parity import api_server
 from tests.parity.implementations import Implementation, running_process

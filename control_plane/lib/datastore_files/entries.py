@@ -9,13 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api import errors, go_json, protobuf
-from control_plane.lib.datastore_files import bolt
+from control_plane.lib.datastore_files import bolt, snapshot
 
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_LIVE_ROWS_QUERY: Final = """
-SELECT key, value FROM changes WHERE revision IN (SELECT MAX(revision) FROM changes GROUP BY key)
-AND deleted = 0 ORDER BY revision
-"""
 
 type Entries = Iterable[tuple[str, bytes]]
 """Keys and values in revision order. Each iteration rereads the file, which may not fit in memory."""
@@ -50,7 +46,7 @@ class _Rows:
         self._database = database
 
     def __iter__(self) -> Iterator[tuple[str, bytes]]:
-        return ((key, bytes(value)) for key, value in self._database.execute(_LIVE_ROWS_QUERY))
+        return ((key, bytes(value)) for key, value in self._database.execute(snapshot.LIVE_ROWS_QUERY))
 
 
 @contextlib.contextmanager

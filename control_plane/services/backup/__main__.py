@@ -12,7 +12,8 @@ from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
-from control_plane.services.backup import inspection, run, source
+from control_plane.lib.datastore_files import snapshot
+from control_plane.services.backup import inspection, run
 
 FLAG_SET = FlagSet(
     "cluster-backup",
@@ -53,14 +54,14 @@ def settings_from_flags(values: Values) -> run.Settings:
         store=Path(values.get_string("store-config")),
         keep=max(1, values.get_int("keep")),
         keys=Path(values.get_string("sealed-keys")),
-        datastore=values.get_string("datastore"),
         state_directory=Path(directory) if (directory := values.get_string("state-directory")) else None,
         datastore_timeout=values.get_duration_seconds("datastore-timeout"),
-        etcd=source.Etcd(
-            servers=values.get_string_list("etcd-servers"),
-            cafile=values.get_string("etcd-cafile"),
-            certfile=values.get_string("etcd-certfile"),
-            keyfile=values.get_string("etcd-keyfile"),
+        source=snapshot.Source(
+            sqlite=values.get_string("datastore").removeprefix("sqlite://"),
+            endpoints=values.get_string_list("etcd-servers"),
+            ca=values.get_string("etcd-cafile"),
+            certificate=values.get_string("etcd-certfile"),
+            key=values.get_string("etcd-keyfile"),
         ),
     )
 

@@ -19,17 +19,26 @@ from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
 from control_plane.client.rest import Client, Unavailable
-from control_plane.lib.datastore_files import archive, entries, history, listing, record, retention, space
+from control_plane.lib.datastore_files import (
+    archive,
+    entries,
+    history,
+    listing,
+    record,
+    retention,
+    snapshot,
+    space,
+)
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket
-from control_plane.services.backup import inspection, source, targets
+from control_plane.services.backup import inspection, targets
 
 log = logging.getLogger(__name__)
 
 LEASE: Final = "cluster-backup"
 LEASE_WINDOW: Final = retention.SAME_RUN
 """How long a run holds the Lease, which selects the machine that writes to object storage."""
-FAILURES: Final = (source.SnapshotError, space.NoSpace, targets.TargetError, bucket.StoreError, OSError)
+FAILURES: Final = (snapshot.SnapshotError, space.NoSpace, targets.TargetError, bucket.StoreError, OSError)
 _RETRY_SECONDS: Final = 10.0
 
 
@@ -47,8 +56,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     store: Path
     keep: int
     keys: Path
-    datastore: str
-    etcd: source.Etcd
+    source: snapshot.Source
     state_directory: Path | None = None
     datastore_timeout: float = 0.0
 
@@ -114,7 +122,7 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
             with backup_file.open("rb") as file:
                 archive.inspect(file, backup_file.stat().st_size, checks_data=True)
         except entries.Damaged as error:
-            raise source.SnapshotError(f"the copy is damaged: {error}") from error
+            raise snapshot.SnapshotError(f"the copy is damaged: {error}") from error
         location = target.store_backup(backup_file)
         marker = directory / retention.marker_name(backup_file.name, own_history)
         marker.touch(0o600)
@@ -154,13 +162,26 @@ def _save_snapshot(settings: Settings, data: Path) -> None:
     deadline = time.monotonic() + settings.datastore_timeout
     while True:
         try:
-            return source.save(settings.datastore, settings.etcd, data)
-        except source.SnapshotError as error:
+            max_bytes = space.available_bytes(data.parent)
+            return snapshot.save(settings.source, data, max_bytes=max_bytes, verify=_read_every_object)
+        except snapshot.TooLarge:
+            raise space.NoSpace(data.parent.parent) from None
+        except snapshot.SnapshotError as error:
             if time.monotonic() >= deadline:
                 raise
             log.warning("no snapshot yet: %s", error)
             data.unlink(missing_ok=True)
             time.sleep(_RETRY_SECONDS)
+
+
+def _read_every_object(file: Path) -> None:
+    """A damaged copy must never replace a good backup. Raises: snapshot.SnapshotError."""
+    try:
+        with entries.open_datastore(file) as stored_entries:
+            for _ in stored_entries:
+                pass
+    except entries.Damaged as error:
+        raise snapshot.SnapshotError(f"the copy is damaged: {error}") from error
 
 
 def take_and_record(settings: Settings, now: datetime.datetime) -> str:

@@ -16,12 +16,13 @@ import yaml
 
 from control_plane.apiserver.registry import manifests
 from control_plane.apiserver.storage import sqlite_table
+from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
 from kubeforge.adoption import machines
 from kubeforge.cli import adopt, plan
 from kubeforge.commands.plan import model as plan_model
 from kubeforge.inventory import model
-from kubeforge.rehearsal import configuration, report, runner, snapshot
+from kubeforge.rehearsal import configuration, report, runner, streaming
 from kubeforge.state import local as states
 from tests.parity import implementations
 from tests.support import rehearsals
@@ -266,19 +267,19 @@ def test_rehearsal_skips_unusable_etcd_member_or_machine(cluster):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         dead_endpoint = f"https://127.0.0.1:{closed.getsockname()[1]}"
-        broken = msgspec.structs.replace(cluster.source, endpoints=(dead_endpoint,))
+        broken = cluster.source._replace(endpoints=(dead_endpoint,))
         with pytest.raises(errors.MachineError) as raised:
             cluster.run_rehearsal(broken, snapshot.Source(sqlite=str(cluster.directory / "missing.db")))
-        source = msgspec.structs.replace(broken, endpoints=(dead_endpoint, *cluster.etcd.endpoints))
+        source = broken._replace(endpoints=(dead_endpoint, *cluster.etcd.endpoints))
         data = b"".join(
-            snapshot.stream_snapshot(cluster.inventory.machines[0], source, cluster.directory / "hosts")
+            streaming.stream_snapshot(cluster.inventory.machines[0], source, cluster.directory / "hosts")
         )
     connection_error, missing = raised.value.problems
     assert (
         connection_error.startswith(f"cp1: cannot take a snapshot: etcd at {dead_endpoint}:")
         and "refused" in connection_error
     )
-    assert "unable to open database file" in missing
+    assert "missing.db does not exist" in missing
     header, _, body = data.partition(b"\n")
     assert len(body) == json.loads(header)["size"] + 32
 

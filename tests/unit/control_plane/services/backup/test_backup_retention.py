@@ -7,7 +7,8 @@ import sqlite3
 
 import pytest
 
-from control_plane.services.backup import run, source, targets
+from control_plane.lib.datastore_files import snapshot
+from control_plane.services.backup import run, targets
 from kubeforge.backups import check, locations, restore_preparation
 
 NOW = datetime.datetime(2026, 5, 1, 3, 30, tzinfo=datetime.UTC)
@@ -46,8 +47,7 @@ def take_backup(datastore, existing, keep, now=NOW):
         store=datastore.with_name("store.json"),
         keep=keep,
         keys=datastore.with_name("keys"),
-        datastore=f"sqlite://{datastore}",
-        etcd=source.Etcd(servers=(), cafile="", certfile="", keyfile=""),
+        source=snapshot.Source(sqlite=str(datastore)),
     )
     run.take_backup(settings, now)
 
@@ -120,7 +120,7 @@ def test_backup_of_a_datastore_that_started_empty_is_not_called_intact(datastore
 @pytest.mark.parametrize("content", [b"", b"not a database" * 100], ids=["empty", "garbage"])
 def test_backup_retention_deletes_nothing_if_the_datastore_is_damaged(datastore, content):
     datastore.write_bytes(content)
-    with pytest.raises(source.SnapshotError):
+    with pytest.raises(snapshot.SnapshotError):
         take_backup(datastore, {"shop-20260430-033000.tar"}, keep=1)
     assert stored_backups(datastore) == {"shop-20260430-033000.tar"}
 

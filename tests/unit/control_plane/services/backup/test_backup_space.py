@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from control_plane.apiserver.storage import sqlite_table
-from control_plane.lib.datastore_files import space
-from control_plane.services.backup import inspection, run, source
+from control_plane.lib.datastore_files import snapshot, space
+from control_plane.services.backup import inspection, run
 
 MIB = 1 << 20
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -30,8 +30,7 @@ def settings(tmp_path):
         store=tmp_path / "store",
         keep=7,
         keys=tmp_path / "keys",
-        datastore=f"sqlite://{tmp_path}/state.db",
-        etcd=source.Etcd(servers=(), cafile="", certfile="", keyfile=""),
+        source=snapshot.Source(sqlite=f"{tmp_path}/state.db"),
         state_directory=tmp_path / "state",
     )
 

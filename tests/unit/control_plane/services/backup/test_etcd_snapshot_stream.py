@@ -8,8 +8,8 @@ import ssl
 
 import pytest
 
+from control_plane.lib.datastore_files import snapshot
 from control_plane.lib.http import server as http
-from control_plane.services.backup import source
 from tests.support import certs
 
 DATA = b"the datastore"
@@ -28,7 +28,6 @@ def download(tmp_path):
     pem.write_bytes(certs.pem(certs.certificate("etcd", key, ca=True, sans=["127.0.0.1"])) + certs.pem(key))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pem)
-    etcd = source.Etcd(servers=(), cafile=str(pem), certfile=str(pem), keyfile=str(pem))
 
     async def run(**responses):
         async def respond(request):
@@ -37,9 +36,8 @@ def download(tmp_path):
         server = http.Server(respond)
         port = await server.start("127.0.0.1", 0, context)
         try:
-            await asyncio.to_thread(
-                source._save_etcd, f"https://127.0.0.1:{port}", etcd, tmp_path / "snapshot"
-            )
+            source = snapshot.Source("", [f"https://127.0.0.1:{port}"], str(pem), str(pem), str(pem))
+            await asyncio.to_thread(snapshot.save, source, tmp_path / "snapshot")
         finally:
             await server.stop()
         return (tmp_path / "snapshot").read_bytes()
@@ -55,12 +53,12 @@ async def test_snapshot_is_saved_with_its_checksum_from_either_gateway(download,
 @pytest.mark.parametrize(
     ("response", "message"),
     [
-        (None, "it has no gateway"),
+        (None, "its JSON gateway is turned off"),
         (http.text_response("", 503), "503"),
         (http.text_response('{"error": "no leader"}'), "no leader"),
         (stream(COMPLETE[:-1]), "the snapshot was interrupted"),
     ],
 )
 async def test_missing_or_incomplete_snapshot_is_an_error(download, response, message):
-    with pytest.raises(source.SnapshotError, match=message):
+    with pytest.raises(snapshot.SnapshotError, match=message):
         await download(v3=response)

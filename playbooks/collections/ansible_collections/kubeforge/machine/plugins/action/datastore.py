@@ -12,7 +12,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 class ActionModule(RemoteAction):
     """Runs a datastore operation, transferring its file through a temporary directory."""
 
-    programs = ("etcdctl", "bolt", "datastore")
+    programs = ("etcdctl", "bolt", "snapshot", "datastore")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {
             "type": "str",

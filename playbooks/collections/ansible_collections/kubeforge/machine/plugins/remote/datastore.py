@@ -23,11 +23,12 @@ import shutil
 import sqlite3
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import systemd
+from ansible_collections.kubeforge.machine.plugins.remote import snapshot, systemd
 from ansible_collections.kubeforge.machine.plugins.remote.bolt import record_compaction
-from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, run_etcdutl, tls_context
+from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import PKI, run_etcdutl, tls_context
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 RECORD = "/var/lib/kubeforge/kube-apiserver"
@@ -37,8 +38,6 @@ OPERATIONS = 100
 BYTES = 512 * 1024
 QUORUM_SECONDS = 60
 ETCD = "127.0.0.1:2379"
-GATEWAYS = ("v3", "v3beta")
-"""etcd 3.3 needs the second prefix."""
 
 
 def describe_etcd(file: str) -> dict[str, Any]:
@@ -64,18 +63,18 @@ def save_snapshot(params: dict[str, Any]) -> dict[str, Any]:
     """Write a snapshot of the running datastore, owned by the owner of its directory."""
     file = params["file"]
     os.close(os.open(file, os.O_WRONLY | os.O_CREAT, 0o600))
-    if params["store"] == "etcd":
-        os.unlink(file)
-        etcdctl("endpoint", "status")  # The next command would wait for a member that is down.
-        etcdctl("snapshot", "save", file)
-        result = describe_etcd(file)
-    else:
-        # Connecting would create an empty database that the API server cannot open.
-        if not os.path.exists(params["data"]):
-            raise Failure(f"the datastore {params['data']} does not exist; restore it from a backup")
-        with closing(sqlite3.connect(params["data"])) as source, closing(sqlite3.connect(file)) as target:
-            source.backup(target)
-        result = describe_sqlite(file)
+    member = snapshot.Source(
+        endpoints=(f"https://{ETCD}",),
+        ca=f"{PKI}/ca.crt",
+        certificate=f"{PKI}/healthcheck-client.crt",
+        key=f"{PKI}/healthcheck-client.key",
+    )
+    is_etcd = params["store"] == "etcd"
+    try:
+        snapshot.save(member if is_etcd else snapshot.Source(sqlite=params["data"]), Path(file))
+    except snapshot.SnapshotError as error:
+        raise Failure(f"cannot take a snapshot: {error}") from error
+    result = describe_etcd(file) if is_etcd else describe_sqlite(file)
     owner = os.stat(os.path.dirname(file))
     os.chmod(file, 0o600)
     os.chown(file, owner.st_uid, owner.st_gid)
@@ -219,7 +218,7 @@ def run_etcd_transaction(operations: list[dict[str, Any]]) -> None:
     deadline = time.monotonic() + QUORUM_SECONDS
     while True:
         problem = ""
-        for version in GATEWAYS:
+        for version in snapshot.GATEWAYS:
             try:
                 with closing(http.client.HTTPSConnection(ETCD, timeout=30, context=context)) as connection:
                     connection.request("POST", f"/{version}/kv/txn", content)

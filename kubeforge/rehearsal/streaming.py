@@ -1,12 +1,12 @@
 """Streams a snapshot of the cluster's datastore from a control-plane machine over SSH."""
 
+import inspect
 from collections.abc import Generator
-from importlib import resources
 from pathlib import Path
 
-import msgspec
 import paramiko
 
+from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
@@ -17,27 +17,14 @@ _TIMEOUT = 120.0
 _CHUNK = 1 << 20
 
 
-class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """How a machine's API server reaches its datastore: a SQLite file, or etcd's endpoints.
-
-    `ca`, `certificate` and `key` are each PEM text or a path on the machine.
-    """
-
-    sqlite: str = ""
-    endpoints: tuple[str, ...] = ()
-    ca: str = ""
-    certificate: str = ""
-    key: str = ""
-
-
-def stream_snapshot(machine: model.Machine, source: Source, known_hosts: Path) -> Generator[bytes]:
-    """Yield the output of `remote_program.py` in parts.
+def stream_snapshot(machine: model.Machine, source: snapshot.Source, known_hosts: Path) -> Generator[bytes]:
+    """Yield the output of `snapshot.write_to_stdout` in parts.
 
     Raises: errors.MachineError, also after the first part.
     """
-    script = resources.files("kubeforge.rehearsal").joinpath("remote_program.py").read_text()
+    script = inspect.getsource(snapshot)
     # The credentials are part of the input, because other users can read a command line.
-    main_call = f"\nmain(json.loads({msgspec.json.encode(source).decode()!r}))\n"
+    main_call = f"\nwrite_to_stdout({source!r})\n"
     command, password = connection.python_as_root(machine, "-I -")
     try:
         with ssh.connect(machine, known_hosts) as client:

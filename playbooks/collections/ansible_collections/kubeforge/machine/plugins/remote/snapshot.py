@@ -1,0 +1,1 @@
+../../../../../../../control_plane/lib/datastore_files/snapshot.py
