@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 import paramiko
 
+from control_plane.lib import backup_target
 from control_plane.lib.datastore_files import archive, entries, history, retention
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket, credentials, signature
@@ -117,15 +118,16 @@ def list_backups(inventory: model.Inventory, state: states.ClusterState) -> tupl
     settings, name = inventory.settings.backup, inventory.settings.name
     if store := _target_bucket(settings):
         with _convert_storage_errors():
-            return [store.url(file_name) for file_name in retention.backups_of(name, store.list_names())], []
+            return [store.location(file_name) for file_name in retention.backups_of(name, store.names())], []
     by_machine, problems = _list_machine_backups(inventory, state)
     paths = {
         name: f"{machine}:{settings.machine_target}/{name}"
         for machine, names in by_machine.items()
         for name in names
     }
-    if (target := local_directory(inventory)) and target.is_dir():
-        paths |= {path.name: str(path) for path in target.iterdir()}
+    if (directory := local_directory(inventory)) and directory.is_dir():
+        target = backup_target.Directory(directory)
+        paths |= {file_name: target.location(file_name) for file_name in target.names()}
     return [paths[file_name] for file_name in retention.backups_of(name, paths)], problems
 
 
@@ -146,10 +148,10 @@ def open_local_backup(name: str, inventory: model.Inventory, state: states.Clust
         machine, _, remote_path = name.partition(":")
         is_on_machine = remote_path.startswith("/") and inventory.find_machine(machine)
         # A machine's file needs no credentials for the bucket. A machine can be named s3.
-        store = None if is_on_machine and not name.startswith("s3://") else _target_bucket(settings)
-        if store and "/" not in (object_name := name.removeprefix(store.url(""))):
+        store = None if is_on_machine and not name.startswith(bucket.SCHEME) else _target_bucket(settings)
+        if store and "/" not in (object_name := name.removeprefix(store.location(""))):
             with _convert_storage_errors():
-                store.get(object_name, target)
+                store.download(object_name, target)
         elif is_on_machine:
             _download_from_machine(inventory, state, machine, remote_path, target)
         else:
@@ -157,7 +159,7 @@ def open_local_backup(name: str, inventory: model.Inventory, state: states.Clust
         yield target
 
 
-def _target_bucket(settings: backups.BackupSettings) -> bucket.Bucket | None:
+def _target_bucket(settings: backups.BackupSettings) -> backup_target.ObjectStorage | None:
     """Return the target bucket, or None if the target is a directory.
 
     Raises: errors.ConfigError without credentials.
@@ -172,7 +174,7 @@ def _target_bucket(settings: backups.BackupSettings) -> bucket.Bucket | None:
             [f"{location.url}: the machines use their IAM role, and this computer has no credentials"],
             hint="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )
-    return bucket.Bucket(location)
+    return backup_target.ObjectStorage(location)
 
 
 @contextlib.contextmanager

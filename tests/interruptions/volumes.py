@@ -14,11 +14,12 @@ from pathlib import Path
 import msgspec
 
 from control_plane.api import meta
+from control_plane.lib import backup_target
 from control_plane.lib.volume_copies import keys, messages, records
 from control_plane.node.storage.backup import __main__ as volume_backup
 from control_plane.node.storage.backup import disk as disks
 from control_plane.node.storage.backup import store
-from control_plane.services.volume_store import handover, repositories, storage
+from control_plane.services.volume_store import handover, repositories
 from kubeforge.state import encryption, volume_keys
 from kubeforge.state import local as states
 from tests.interruptions import workloads
@@ -71,7 +72,7 @@ def _store_on(machine: Machine) -> repositories.Repositories:
     settings = repositories.Settings(
         keys=machine.path(KEYS), sealed_key=Path(), keep=1, schedule="", restic=""
     )
-    return repositories.Repositories(storage.DirectoryStorage(machine.path(TARGET)), settings, None, None)
+    return repositories.Repositories(backup_target.Directory(machine.path(TARGET)), settings, None, None)
 
 
 class _Handover(handover.Handover):

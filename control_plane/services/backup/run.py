@@ -19,6 +19,7 @@ from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
 from control_plane.client.rest import Client, Unavailable
+from control_plane.lib import backup_target
 from control_plane.lib.datastore_files import (
     archive,
     entries,
@@ -31,21 +32,21 @@ from control_plane.lib.datastore_files import (
 )
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket
-from control_plane.services.backup import inspection, targets
+from control_plane.services.backup import inspection
 
 log = logging.getLogger(__name__)
 
 LEASE: Final = "cluster-backup"
 LEASE_WINDOW: Final = retention.SAME_RUN
 """How long a run holds the Lease, which selects the machine that writes to object storage."""
-FAILURES: Final = (snapshot.SnapshotError, space.NoSpace, targets.TargetError, bucket.StoreError, OSError)
+FAILURES: Final = (snapshot.SnapshotError, space.NoSpace, *backup_target.FAILURES)
 _RETRY_SECONDS: Final = 10.0
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a backup run.
 
-    See ``targets.create_target`` for ``target`` and ``store``. ``keep`` is the number of backups to retain.
+    See ``backup_target.create`` for ``target`` and ``store``. ``keep`` is the number of backups to retain.
     ``keys`` is an optional file with the encrypted keys for Secrets. ``state_directory`` has the files
     that ``listing`` names. A snapshot is tried again for ``datastore_timeout`` seconds.
     """
@@ -94,7 +95,7 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
 
     Raises: FAILURES.
     """
-    target = targets.create_target(settings.target, settings.store, settings.machine)
+    target = backup_target.create(settings.target, settings.store)
     manifest = archive.Manifest(
         cluster=settings.cluster,
         time=f"{now:%Y-%m-%dT%H:%M:%SZ}",
@@ -102,20 +103,21 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
         machine=settings.machine,
         setup=inspection.read_setup(settings.state_directory) if settings.state_directory else "",
     )
-    is_directory = isinstance(target, targets.DirectoryTarget)
-    with _staging_directory(target.staging_dir, settings.cluster, locks=is_directory) as directory:
-        if is_directory and (name := _taken_by_another_machine(target, manifest, now)):
-            return target.location(name)
+    with _staging_directory(target.staging_directory, settings.cluster, locks=target.is_local) as directory:
+        if target.is_local and (name := _taken_by_another_machine(target, manifest, now)):
+            return inspection.location(target, name, settings.machine)
         data, backup_file = directory / "data", directory / retention.backup_file_name(settings.cluster, now)
         _save_snapshot(settings, data)
         try:
             own_history = history.read(data)
             with entries.open_datastore(data) as stored:
                 manifest = msgspec.structs.replace(manifest, samples=archive.select_samples(stored))
-            names = target.list_backup_names() if is_directory else []
+            names = target.names() if target.is_local else []
             all_but_newest = retention.files_to_delete(settings.cluster, names, 1, own_history, now)
             size = data.stat().st_size + archive.HEAD_BYTES
-            space.make_space(target.staging_dir, size, retention.backups_of(settings.cluster, all_but_newest))
+            space.make_space(
+                target.staging_directory, size, retention.backups_of(settings.cluster, all_but_newest)
+            )
             keys = settings.keys.read_bytes() if settings.keys.is_file() else b""
             archive.write(backup_file, manifest, data, keys)
             data.unlink()
@@ -123,15 +125,21 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
                 archive.inspect(file, backup_file.stat().st_size, checks_data=True)
         except entries.Damaged as error:
             raise snapshot.SnapshotError(f"the copy is damaged: {error}") from error
-        location = target.store_backup(backup_file)
+        target.move_in(backup_file)
         marker = directory / retention.marker_name(backup_file.name, own_history)
         marker.touch(0o600)
-        target.store_backup(marker)
-        names = target.list_backup_names()
+        target.move_in(marker)
+        names = target.names()
         for name in retention.files_to_delete(settings.cluster, names, settings.keep, own_history, now):
-            target.remove(name)
+            # Old versions are the administrator's protection against stolen credentials, so they stay.
+            if target.delete(name):
+                log.warning(
+                    "%s still uses storage, because the bucket is versioned; a lifecycle rule that expires "
+                    "noncurrent versions frees it",
+                    target.location(name),
+                )
             log.info("removed %s", name)
-    return location
+    return inspection.location(target, backup_file.name, settings.machine)
 
 
 @contextlib.contextmanager
@@ -147,12 +155,14 @@ def _staging_directory(parent: Path, cluster: str, *, locks: bool) -> Iterator[P
             yield Path(directory)
 
 
-def _taken_by_another_machine(target: targets.Target, own: archive.Manifest, now: datetime.datetime) -> str:
+def _taken_by_another_machine(
+    target: backup_target.Target, own: archive.Manifest, now: datetime.datetime
+) -> str:
     """Returns this run's backup if it is on a shared mount already. A second would use up ``keep``."""
     name = inspection.newest_backup(target, own.cluster, now + retention.SAME_RUN)
     if name and now - retention.time_of(name) < retention.SAME_RUN:
         with contextlib.suppress(entries.Damaged):
-            other = target.inspect(name)
+            other = inspection.inspect(target, name)
             return name if other.machine != own.machine and other.setup == own.setup else ""
     return ""
 

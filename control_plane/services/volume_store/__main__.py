@@ -18,6 +18,7 @@ from control_plane import GIT_VERSION
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet
+from control_plane.lib import backup_target
 from control_plane.lib.volume_copies import messages, requests, restic
 from control_plane.services.volume_store import access, handler, handover, repositories, server, storage
 
@@ -74,7 +75,7 @@ def _sweep(cluster: access.Cluster, repos: repositories.Repositories) -> None:
     while True:
         try:
             repos.delete_abandoned(cluster.volume_names)
-        except (messages.VolumeError, *access.FAILURES, *storage.FAILURES) as error:
+        except (messages.VolumeError, *access.FAILURES, *backup_target.FAILURES) as error:
             log.warning("cannot delete the data of failed backups: %s", error)
         time.sleep(_SWEEP_SECONDS)
 
@@ -102,7 +103,7 @@ def _answer(config: Configuration, request: messages.StoreRequest) -> messages.R
         if not isinstance(request, messages.DeleteCopies):
             return handover.Handover(repos, request.volume).answer(request)
         repos.delete(request.volume)
-    except storage.FAILURES as error:
+    except backup_target.FAILURES as error:
         raise messages.VolumeError(f"the backup target: {error}") from error
     return messages.Reply()
 

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from control_plane.lib import backup_target
 from control_plane.lib.datastore_files import archive
 from control_plane.lib.volume_copies import restic
 from control_plane.lib.volume_copies.messages import VolumeError
@@ -80,10 +81,15 @@ class View:
 
 
 class Cleanup:
-    """One prune of a volume. Methods raise VolumeError and ``storage.FAILURES``."""
+    """One prune of a volume. Methods raise VolumeError and ``backup_target.FAILURES``."""
 
     def __init__(
-        self, storage: storages.Storage, volume: str, view: View, program: str, connection: restic.Connection
+        self,
+        storage: backup_target.Target,
+        volume: str,
+        view: View,
+        program: str,
+        connection: restic.Connection,
     ) -> None:
         self._storage, self._volume, self._view = storage, volume, view
         self._program, self._connection = program, connection
@@ -148,7 +154,7 @@ class Cleanup:
     def _read_verified(self) -> set[str]:
         try:
             return set(
-                storages.read(self._storage, f"{self._volume}/verified").decode(errors="replace").split()
+                backup_target.read(self._storage, f"{self._volume}/verified").decode(errors="replace").split()
             )
         except FileNotFoundError:
             return set()
@@ -157,5 +163,7 @@ class Cleanup:
         files = sorted(self._view.files & (self._stored("data") | self._stored("index")))
         try:
             self._storage.write(f"{self._volume}/verified", ["\n".join(files).encode()])
-        except storages.FAILURES as error:  # A full target needs pruning most. The packs are read again then.
+        except (
+            backup_target.FAILURES
+        ) as error:  # A full target needs pruning most. The packs are read again then.
             log.warning("cannot write %s/verified: %s", self._volume, error)

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
+from control_plane.lib import backup_target
 from control_plane.lib.s3 import bucket
 from control_plane.lib.volume_copies import keys, messages, records, requests
 from control_plane.services.volume_store import access, connections, storage
@@ -98,7 +99,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self._refuse(HTTPStatus.CONFLICT, error)
         except access.FAILURES as error:
             self._refuse(HTTPStatus.SERVICE_UNAVAILABLE, Exception(f"the API server: {error}"))
-        except storage.FAILURES as error:
+        except backup_target.FAILURES as error:
             # restic repeats a request for a quarter of an hour, unless it is forbidden.
             status = HTTPStatus.FORBIDDEN if _is_permanent(error) else HTTPStatus.SERVICE_UNAVAILABLE
             self._refuse(status, Exception(f"the backup target: {error}"))
@@ -257,7 +258,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         for chunk in self._body():
             # Other uploads take space meanwhile. A prune has its own limit, which includes some reserve.
             if not self._is_own:
-                self._storage.check_free_space(len(chunk))
+                storage.check_free_space(self._storage, len(chunk))
             digest.update(chunk)
             yield chunk
         if file_id and digest.hexdigest() != file_id:

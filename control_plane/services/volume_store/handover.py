@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from control_plane.lib import backup_target
 from control_plane.lib.files import atomic_write
 from control_plane.lib.volume_copies import messages, records, restic
 from control_plane.lib.volume_copies.messages import VolumeError
@@ -29,10 +30,10 @@ class Handover:
     """Methods raise VolumeError and OSError."""
 
     def __init__(self, repos: repositories.Repositories, volume: str) -> None:
-        if not isinstance(repos.storage, storages.DirectoryStorage):
+        if not isinstance(repos.storage, backup_target.Directory):
             raise VolumeError("the backup target is not a directory")
         self._repos, self._target, self._volume = repos, repos.storage, volume
-        self._incoming = storages.DirectoryStorage(self._target.root / repositories.INCOMING / volume)
+        self._incoming = backup_target.Directory(self._target.root / repositories.INCOMING / volume)
 
     def answer(self, request: messages.HandoverRequest) -> messages.Reply:
         match request:
@@ -46,7 +47,7 @@ class Handover:
                 self._adopt(request.files)
         return messages.Reply()
 
-    def _list(self, storage: storages.DirectoryStorage) -> dict[str, messages.File]:
+    def _list(self, storage: backup_target.Directory) -> dict[str, messages.File]:
         """The lock keeps out prunes and new records, so each record that is listed has all of its files."""
         with self._target.lock(self._volume):
             names = [f"{top}/{name}" for top in (self._volume, "keys") for name in storage.sizes(top)]
@@ -62,7 +63,7 @@ class Handover:
 
     def _write(self, parts: Sequence[messages.Part], contents: Sequence[bytes]) -> None:
         self._incoming.create_directory("")
-        self._target.check_free_space(sum(map(len, contents)))
+        storages.check_free_space(self._target, sum(map(len, contents)))
         for part, content in zip(parts, contents, strict=True):
             self._incoming.create_directory(os.path.dirname(part.name))
             with open(
@@ -83,7 +84,7 @@ class Handover:
         for path in (*paths, *{path.parent for path in paths}):
             atomic_write.sync(path)
         for name in incoming.sizes("keys").keys() - target.sizes("keys").keys():
-            target.write(f"keys/{name}", [storages.read(incoming, f"keys/{name}")])
+            target.write(f"keys/{name}", [backup_target.read(incoming, f"keys/{name}")])
         with target.lock(volume):
             if (target.root / volume / "config").exists() or target.sizes(f"{volume}/copies"):
                 self._merge()
@@ -102,7 +103,7 @@ class Handover:
         times = {copy.time for copy in ours.copies(volume)}
         if not (copies := [copy for copy in theirs.usable_copies(volume) if copy.time not in times]):
             return
-        self._target.check_free_space(sum(self._incoming.sizes(volume).values()))
+        storages.check_free_space(self._target, sum(self._incoming.sizes(volume).values()))
         source = restic.Directory(str(self._incoming.root / volume), theirs.password(volume))
         destination = restic.Directory(str(self._target.root / volume), ours.password(volume))
         ours.run_restic(destination, "copy", *(copy.id for copy in copies), source=source)

@@ -27,6 +27,7 @@ from typing import Final
 import msgspec
 
 from control_plane.api import meta
+from control_plane.lib import backup_target
 from control_plane.lib.volume_copies import keys, messages, records, restic, retention
 from control_plane.lib.volume_copies.messages import VolumeError
 from control_plane.services.volume_store import cleanup
@@ -60,12 +61,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 class Repositories:
     """``connect`` says how restic reaches a volume's repository with a password, and full access.
 
-    Methods raise VolumeError and ``storage.FAILURES``.
+    Methods raise VolumeError and ``backup_target.FAILURES``.
     """
 
     def __init__(
         self,
-        storage: storages.Storage,
+        storage: backup_target.Target,
         settings: Settings,
         connect: Callable[[str, str], restic.Connection],
         now: Callable[[], datetime.datetime],
@@ -77,7 +78,7 @@ class Repositories:
         self._prune_by_node: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
         self._views: dict[str, cleanup.View] = {}
 
-    def in_storage(self, storage: storages.Storage) -> Repositories:
+    def in_storage(self, storage: backup_target.Target) -> Repositories:
         return Repositories(storage, self._settings, self._connect, self._now)
 
     def keys(self) -> list[str]:
@@ -126,7 +127,7 @@ class Repositories:
         try:
             if self._exists(f"{volume}/config") and self._is_own(volume) and not self._exists(name):
                 self.storage.write(name, [node.encode()])
-        except storages.FAILURES as error:  # A restore must work on a target that is full or read-only.
+        except backup_target.FAILURES as error:  # A restore must work on a target that is full or read-only.
             log.warning("cannot write %s: %s", name, error)
 
     def _create(self, volume: str) -> None:
@@ -156,7 +157,7 @@ class Repositories:
         )
 
     def _key_id(self, volume: str) -> str:
-        return storages.read(self.storage, f"{volume}/key-id").decode(errors="replace")
+        return backup_target.read(self.storage, f"{volume}/key-id").decode(errors="replace")
 
     def copies(self, volume: str, problems: list[str] | None = None) -> list[records.Copy]:
         """Returns a volume's records, the oldest first. A damaged one is skipped, and never deleted."""
@@ -315,12 +316,12 @@ class Repositories:
             raise VolumeError(f"it was already tried {len(times)} times since the schedule was last due")
         try:
             self.storage.write(name, [msgspec.json.encode([*times, now])])
-        except storages.FAILURES as error:  # A full target needs pruning most.
+        except backup_target.FAILURES as error:  # A full target needs pruning most.
             log.warning("cannot write %s: %s", name, error)
 
     @contextlib.contextmanager
     def _new_view(self, volume: str) -> Iterator[cleanup.View]:
-        self._views[volume] = view = cleanup.View(self.storage.spare_bytes())
+        self._views[volume] = view = cleanup.View(storages.prune_budget(self.storage))
         try:
             yield view
         finally:
@@ -382,7 +383,7 @@ class Repositories:
 
     def _read_if_exists(self, name: str) -> bytes | None:
         try:
-            return storages.read(self.storage, name)
+            return backup_target.read(self.storage, name)
         except FileNotFoundError:
             return None
 

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from control_plane.lib import backup_target
 from control_plane.lib.s3 import bucket, credentials, signature
-from control_plane.services.backup import targets
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 
 PART = 5 << 20
@@ -66,18 +66,32 @@ def test_s3_listing_pages_through_only_files_under_prefix(
 
 
 @pytest.mark.parametrize("is_versioned", [True, False])
-def test_pruning_reports_that_a_versioned_bucket_keeps_the_data(
-    bucket_location, server, caplog, is_versioned
-):
+def test_pruning_reports_that_a_versioned_bucket_keeps_the_data(bucket_location, server, is_versioned):
     s3_client, name = server.client("s3"), f"versioned-{is_versioned}".lower()
     s3_client.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": REGION})
     if is_versioned:
         s3_client.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
     s3_client.put_object(Bucket=name, Key="old.tar", Body=b"data")
-    target = targets.BucketTarget(msgspec.structs.replace(bucket_location, url=f"s3://{name}"))
-    target.remove("old.tar")
-    assert target.list_backup_names() == []
-    assert ("old.tar still uses storage" in caplog.text) == is_versioned
+    target = backup_target.ObjectStorage(msgspec.structs.replace(bucket_location, url=f"s3://{name}"))
+    assert target.delete("old.tar") == is_versioned
+    assert target.names() == []
+
+
+@pytest.mark.parametrize("kind", ["directory", "bucket"])
+def test_both_kinds_of_target_store_list_read_and_delete_alike(bucket_location, tmp_path, kind):
+    url = f"{bucket_location.url}/contract" if kind == "bucket" else str(tmp_path / "target")
+    target = backup_target.create(url, msgspec.to_builtins(bucket_location))
+    assert target.names() == []
+    target.write("volumes/a/config", [b"one", b"two"])
+    (file := tmp_path / "shop.tar").write_bytes(b"backup")
+    target.move_in(file)
+    assert not file.exists() and target.names() == ["shop.tar"]
+    assert target.location("shop.tar") == f"{url}/shop.tar"
+    assert target.sizes("volumes") == {"a/config": 6}
+    assert backup_target.read(target, "shop.tar") == b"backup"
+    assert not target.delete("shop.tar")
+    with pytest.raises(FileNotFoundError):
+        target.size("shop.tar")
 
 
 def test_s3_errors_are_reported_in_one_line(bucket_location: bucket.Location, tmp_path: Path) -> None:

@@ -7,8 +7,10 @@ import sqlite3
 
 import pytest
 
+from control_plane.lib import backup_target
 from control_plane.lib.datastore_files import snapshot
-from control_plane.services.backup import run, targets
+from control_plane.lib.s3 import bucket
+from control_plane.services.backup import run
 from kubeforge.backups import check, locations, restore_preparation
 
 NOW = datetime.datetime(2026, 5, 1, 3, 30, tzinfo=datetime.UTC)
@@ -127,5 +129,5 @@ def test_backup_retention_deletes_nothing_if_the_datastore_is_damaged(datastore,
 
 def test_backup_target_with_invalid_object_storage_settings_is_named_in_the_error(tmp_path):
     (tmp_path / "store.json").write_text("[]")
-    with pytest.raises(targets.TargetError, match="s3://backups/shop: "):
-        targets.create_target("s3://backups/shop", tmp_path / "store.json", "cp1")
+    with pytest.raises(bucket.StoreError, match="s3://backups/shop: "):
+        backup_target.create("s3://backups/shop", tmp_path / "store.json")

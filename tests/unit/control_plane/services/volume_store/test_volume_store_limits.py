@@ -44,4 +44,4 @@ def test_upload_to_object_storage_leaves_space_on_the_disk_of_its_temporary_file
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     disk = os.statvfs(tmp_path)
     with pytest.raises(OSError, match=f"the disk of {tmp_path} is nearly full"):
-        storage.create("s3://backups/test", {}).check_free_space(disk.f_bavail * disk.f_frsize)
+        storage.check_free_space(storage.create("s3://backups/test", {}), disk.f_bavail * disk.f_frsize)
