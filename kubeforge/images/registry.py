@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from control_plane.lib.tls import trust as tls_trust
-from kubeforge import errors
+from kubeforge import downloads, errors
 from kubeforge.config import registries
 from kubeforge.images import archives, layout, save
 
@@ -108,11 +108,8 @@ class _Repository:
         request = urllib.request.Request(url, headers=headers)
         if authorization:  # Registries redirect to object storage, which must not get the credentials.
             request.add_unredirected_header("Authorization", authorization)
-        try:
-            return cast(http.client.HTTPResponse, self._opener.open(request, timeout=_TIMEOUT_SECONDS))
-        except urllib.error.HTTPError as error:
-            error.close()
-            raise
+        response = downloads.with_retries(lambda: self._opener.open(request, timeout=_TIMEOUT_SECONDS))
+        return cast(http.client.HTTPResponse, response)
 
 
 def _read_document(response: http.client.HTTPResponse) -> bytes:

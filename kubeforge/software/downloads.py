@@ -3,19 +3,16 @@
 The checksum is the only thing that is trusted, so a mirror may use plain HTTP.
 """
 
-import http.client
 import re
-import urllib.error
 from collections.abc import Callable
 from pathlib import Path
 
-from kubeforge import errors
+from kubeforge import downloads, errors
 from kubeforge.config import software
 from kubeforge.paths import expand_home
-from kubeforge.software.bundle import cache, downloads
+from kubeforge.software.bundle import cache, verified_downloads
 
 type Progress = Callable[[str], None]
-_TIMEOUT = 60.0
 
 
 def candidate_locations(release: software.Release, mirror: str, home: Path) -> tuple[str, ...]:
@@ -35,7 +32,7 @@ def fetch_release(
     home: Path,
     store: cache.Cache,
     progress: Progress,
-    timeout: float = _TIMEOUT,
+    timeout: float = downloads.TIMEOUT,
 ) -> Path:
     """Return the verified file. A relative mirror directory is relative to `home`.
 
@@ -49,7 +46,7 @@ def fetch_release(
             f"software.checksums: {{{release.checksum_key}: ...}}",
         )
 
-    return downloads.fetch_verified(
+    return verified_downloads.fetch_verified(
         candidate_locations(release, settings.mirror, home),
         expected_checksum,
         store,
@@ -62,7 +59,9 @@ def fetch_release(
     )
 
 
-def published_checksum(release: software.Release, store: cache.Cache, timeout: float = _TIMEOUT) -> str:
+def published_checksum(
+    release: software.Release, store: cache.Cache, timeout: float = downloads.TIMEOUT
+) -> str:
     """Return the SHA-256 that the publisher serves next to a file. It is as trustworthy as that server.
 
     Raises: errors.BundleError.
@@ -71,12 +70,9 @@ def published_checksum(release: software.Release, store: cache.Cache, timeout: f
 
     def download(directory: Path) -> None:
         try:
-            with downloads.open_location(url, timeout) as source:
-                if not (match := re.match(rb"[0-9a-f]{64}\b", source.read(128))):
-                    raise ValueError("it is not a checksum")
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            if isinstance(error, urllib.error.HTTPError):
-                error.close()
+            if not (match := re.match(rb"[0-9a-f]{64}\b", downloads.read(url, limit=2**20, timeout=timeout))):
+                raise downloads.Failed("it is not a checksum")
+        except downloads.Failed as error:
             raise errors.BundleError(
                 f"cannot download {url}: {error}", hint=_download_hint(release)
             ) from error

@@ -3,18 +3,15 @@
 import contextlib
 import fcntl
 import hashlib
-import http.client
 import re
 import struct
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 import msgspec
 
-from control_plane.lib.tls import trust as tls_trust
+from kubeforge import downloads
 from kubeforge.config import libvirt
 from kubeforge.providers import interface
 from kubeforge.providers.libvirt import model
@@ -26,7 +23,6 @@ _QCOW2 = struct.Struct(">4sIQ8xQ40xQ")
 """The header's magic, version, backing file offset, virtual size and incompatible features."""
 _EXTERNAL_DATA = 1 << 2
 _LIST_BYTES = model.MIB
-_PROGRESS_MIB = 32
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -105,13 +101,8 @@ def _expected_checksum(source: Source) -> str:
     if "://" not in source.checksum:
         return source.checksum.partition(":")[2].lower()
     name = Path(unquote(urlsplit(source.location).path) if source.is_url else source.location).name
-    with (
-        _translate_access_errors(source.checksum),
-        urllib.request.urlopen(source.checksum, timeout=60, context=tls_trust.client_context()) as response,
-    ):
-        if urlsplit(response.url).scheme != urlsplit(source.checksum).scheme:
-            raise OSError("it redirects to an insecure URL")
-        text = response.read(_LIST_BYTES).decode("utf-8-sig", errors="replace")
+    with _translate_access_errors(source.checksum):
+        text = downloads.read(source.checksum, limit=_LIST_BYTES, stays_on_https=True).decode("utf-8-sig")
     for line in text.splitlines():
         match = re.fullmatch(r"((?:[0-9a-fA-F]{64}){1,2}) [ *]?(?:\./)?(.+)", line.strip())
         if match and match[2] == name:
@@ -124,16 +115,8 @@ def _expected_checksum(source: Source) -> str:
 
 def _download(url: str, target: Path, progress: interface.Progress) -> None:
     progress("", f"downloading {_redact_location(url)}")
-    with (
-        urllib.request.urlopen(url, timeout=60, context=tls_trust.client_context()) as response,
-        target.open("wb") as file,
-    ):
-        total = f" of {response.length // model.MIB}" if response.length else ""
-        while chunk := response.read(_PROGRESS_MIB * model.MIB):
-            file.write(chunk)
-            progress("", f"downloading the image, {file.tell() // model.MIB}{total} MiB")
-        if response.length:
-            raise OSError("the connection closed before the end of the file")
+    with target.open("wb") as file:
+        downloads.save(url, file, progress=lambda text: progress("", f"the image: {text}"))
 
 
 def _file_digest(path: Path, sample_digest: str) -> str:
@@ -159,9 +142,7 @@ def _redact_location(location: str) -> str:
 def _translate_access_errors(location: str) -> Iterator[None]:
     try:
         yield
-    except (OSError, UnicodeError, http.client.HTTPException) as error:
-        if isinstance(error, urllib.error.HTTPError):
-            error.close()
+    except (OSError, UnicodeError, downloads.Failed) as error:
         raise interface.ProvisionError(
             f"cannot {'download' if '://' in location else 'read'} {_redact_location(location)}: {error}",
             hint="set libvirt.image to the URL of a qcow2 cloud image, or to its path on this computer",

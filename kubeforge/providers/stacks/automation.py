@@ -20,11 +20,10 @@ lazy import semver
 lazy from pulumi import automation
 lazy from pulumi.automation import _cmd, errors
 
-from kubeforge import waiting
+from kubeforge import downloads, waiting
 from kubeforge.providers import interface
 from kubeforge.providers.stacks import error_hints, interrupted_runs, state_checks
 from kubeforge.state import local as states
-lazy from control_plane.lib.tls import trust as tls_trust
 lazy from kubeforge.providers.stacks import engine_process
 
 PROJECT = "kubeforge"
@@ -107,10 +106,9 @@ def install_engine() -> None:
     Raises: interface.ProvisionError.
     """
     # The SDK downloads its installer with urllib's default opener.
-    handler = urllib.request.HTTPSHandler(context=tls_trust.client_context())
-    urllib.request.install_opener(urllib.request.build_opener(handler))
+    urllib.request.install_opener(downloads.build_opener())
     try:
-        automation.PulumiCommand.install()
+        downloads.with_retries(automation.PulumiCommand.install)
     except subprocess.CalledProcessError as error:
         output_lines = (error.output or b"").decode(errors="replace").strip().splitlines()
         raise _install_error(output_lines[-1] if output_lines else str(error)) from error

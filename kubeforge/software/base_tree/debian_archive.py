@@ -3,21 +3,19 @@
 import datetime
 import email.utils
 import hashlib
-import http.client
 import lzma
 import re
 import tarfile
-import urllib.error
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 lazy import pysequoia
 
-from kubeforge import errors, paths
+from kubeforge import downloads, errors, paths
 from kubeforge.software import apt_sources
 from kubeforge.software.base_tree import contents, debs
-from kubeforge.software.bundle import cache, downloads
+from kubeforge.software.bundle import cache
 
 KEYS = ("04b54c3cdca79751b16bc6b5225629df75b188bd", "5e04a1e3223a19a20706e20f9904613d4cce68c6")
 """The fingerprints of Debian 13's archive key and security key. The keys come from the mirror."""
@@ -85,15 +83,9 @@ class Archive:
 
     def _get(self, url: str) -> bytes:
         try:
-            with downloads.open_location(url, self._timeout) as source:
-                content = source.read(_MAX_DOWNLOAD_BYTES + 1)
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            if isinstance(error, urllib.error.HTTPError):
-                error.close()
+            return downloads.read(url, limit=_MAX_DOWNLOAD_BYTES, timeout=self._timeout)
+        except downloads.Failed as error:
             raise Unavailable(f"cannot download {url}: {error}", hint=_HINT) from error
-        if len(content) > _MAX_DOWNLOAD_BYTES:
-            raise errors.BundleError(f"{url} is larger than {_MAX_DOWNLOAD_BYTES >> 20} MiB", hint=_HINT)
-        return content
 
     def _cached(self, url: str, sha256: str) -> bytes:
         def download(directory: Path) -> None:

@@ -17,7 +17,7 @@ lazy from rattler import Version
 
 from kubeforge import errors, fan_out, resources
 from kubeforge.config import software
-from kubeforge.software.bundle import cache, downloads
+from kubeforge.software.bundle import cache, verified_downloads
 from kubeforge.state import local as states
 
 VERSION: Final = "3.15"
@@ -167,7 +167,7 @@ def fetch(lock: Lock, mirror: str, store: cache.Cache, progress: Callable[[str],
     """Return the verified packages by file name. Raises: errors.BundleError."""
 
     def fetch_package(package: Package) -> Path:
-        return downloads.fetch_verified(
+        return verified_downloads.fetch_verified(
             (f"{(mirror or CHANNEL).rstrip('/')}/{package.path}",),
             package.sha256,
             store,

@@ -268,7 +268,7 @@ def test_manifests_and_scheduler_plugin_come_from_the_file(site, monkeypatch):
     (site.directory / "plugin").mkdir()
     (site.directory / "plugin/pyproject.toml").touch()
     with monkeypatch.context() as patch:
-        patch.setattr("kubeforge.addons.downloads._ask", lambda url: manifests)
+        patch.setattr("kubeforge.downloads.read", lambda url, **_: manifests)
         patch.setattr(python_dependencies, "build_wheel", lambda _, output: (output / "a.whl").touch())
         assert "image       a.example/app:1" in site.save()
     site.disconnect()

@@ -145,7 +145,7 @@ def test_add_on_download_is_cached_and_verified_by_checksum(
         requested.append(url)
         return b"content"
 
-    monkeypatch.setattr(downloads, "_ask", fake_download)
+    monkeypatch.setattr("kubeforge.downloads.read", lambda url, **_: fake_download(url))
     download = addons.Download(url="https://example.org/a", sha256=hashlib.sha256(b"content").hexdigest())
     assert {downloads.fetch_manifests(download, tmp_path) for _ in range(2)} == {b"content"} and len(
         requested

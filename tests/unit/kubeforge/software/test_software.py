@@ -87,7 +87,7 @@ def test_download_errors_are_reported_and_nothing_is_cached(inventory, tmp_path,
     with pytest.raises(errors.BundleError, match="has no checksum"):
         etcd_package(inventory, "3.6.99", mirror="files")
     with monkeypatch.context() as patch, pytest.raises(errors.BundleError, match="larger than"):
-        patch.setattr("kubeforge.software.bundle.downloads.LIMIT", 100)
+        patch.setattr("kubeforge.software.bundle.verified_downloads.LIMIT", 100)
         etcd_package(inventory, mirror="files", checksums=checksums)
     assert not list((tmp_path / "cache/kubeforge/downloads").iterdir())
     with pytest.raises(errors.BundleError, match="executable etcdctl"):
