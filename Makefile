@@ -129,7 +129,6 @@ docs: $(STAMP)  ## regenerates the reference pages, and builds the manual as a s
 	$(BIN)/python -m scripts.settings_page
 	$(BIN)/python -m scripts.settings_schema
 	$(BIN)/python -m scripts.cli_page
-	$(BIN)/python -m scripts.suite_results
 	$(BIN)/python -m tests.parity.differences
 	$(BIN)/mkdocs build
 
@@ -154,8 +153,8 @@ format: $(STAMP)  ## formats the code
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-# -- The test tiers. tests/tiers.py puts each test into one. KEEP_GOING=1 continues after a failed suite.
-# FULL=1 runs the long variant of each suite, and RERUN=1 makes `test-all` repeat those that have passed.
+# -- The test tiers. tests/suites.toml maps directories to suites and tiers. KEEP_GOING=1 continues after a failed suite.
+# TIER=2 runs only that tier of a suite, FULL=1 adds the tests marked `long`, and RERUN=1 makes `test-all` repeat what has passed.
 
 RUN_SUITES := $(BIN)/python -m scripts.suites
 SUITES ?= tier1 tier2 tier3
@@ -166,7 +165,7 @@ test: $(STAMP)  ## linters, unit tests, component tests on SQLite; as root also 
 test-tier2: $(STAMP)  ## what CI runs after `make test`: the other component tests, the roles, an HA cluster; needs root
 	@$(RUN_SUITES) tier2
 
-test-all: $(STAMP)  ## every suite that has not passed on this code; SUITES="test-go test-layouts" selects; needs root, Go 1.27 and qemu
+test-all: $(STAMP)  ## every suite that has not passed on this code; SUITES="test-years test-layouts" selects; needs root, Go 1.27 and qemu
 	@$(RUN_SUITES) --continue $(SUITES)
 
 $(ALL_SUITES): $(STAMP)

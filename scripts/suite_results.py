@@ -1,46 +1,33 @@
-"""Keeps each suite's latest result in tests/results.json, and shows it in the support matrix.
+"""Keeps each suite's latest result in build/results.json, so that `make test-all` can continue.
 
-A result belongs to a digest of the committed files, without the record and the table that is generated from
-it. So it stays valid when those are committed, and after a rebase that changes no file.
-
-Run as a program, it regenerates the table.
+A result belongs to a digest of the committed files, so it stays valid after a rebase that changes no file.
 """
 
 import contextlib
 import dataclasses
 import fcntl
-import hashlib
 import json
 import os
-import re
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from scripts.suite_table import ROOT, Suite, load_suites
-
-RECORD, PAGE = "tests/results.json", "docs/support-matrix.md"
-_TABLE = re.compile(r"^\| Suite, without `test-` \|.*\n(?:\|.*\n)*", re.MULTILINE)
-_HEADER = (
-    "| Suite, without `test-` | Result | Code | Date | Minutes | Budget |\n"
-    "| --- | --- | --- | --- | --- | --- |\n"
-)
+RECORD = "build/results.json"
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A suite's latest result. Those from before the record have a `release`, and no commit or time."""
+    """A suite's latest result."""
 
     result: str
-    note: str = ""
-    release: str = ""
-    commit: str = ""
-    digest: str = ""
-    date: str = ""
-    seconds: int = 0
+    note: str
+    commit: str
+    digest: str
+    date: str
+    seconds: int
     #: Whether it ran with FULL=1.
-    full: bool = False
+    full: bool
 
 
 @dataclass(frozen=True)
@@ -71,25 +58,21 @@ def current_code(root: Path) -> Code:
         raise UnknownCode("this directory is not a git checkout")
     commit = _git(root, "rev-parse", "--short=8", "HEAD").strip()
     status = _git(root, "status", "--porcelain", "--untracked-files=normal").splitlines()
-    changed = {line[3:] for line in status} - {RECORD, PAGE}
-    prose = _TABLE.sub("", _git(root, "show", f"{commit}:{PAGE}"))
-    if prose != _TABLE.sub("", (root / PAGE).read_text()):
-        changed.add(PAGE)
-    if changed:
-        raise UnknownCode(f"there are uncommitted changes, such as in {min(changed)}")
-    files = _git(root, "ls-tree", "-r", commit).splitlines()
-    listing = "\n".join(line for line in files if line.partition("\t")[2] not in (RECORD, PAGE))
-    return Code(commit, hashlib.sha256((listing + prose).encode()).hexdigest()[:16])
+    if status:
+        raise UnknownCode(f"there are uncommitted changes, such as in {min(line[3:] for line in status)}")
+    return Code(commit, digest=_git(root, "rev-parse", f"{commit}^{{tree}}").strip())
 
 
 def read(root: Path) -> dict[str, Entry]:
+    if not (root / RECORD).exists():
+        return {}
     return {name: Entry(**fields) for name, fields in json.loads((root / RECORD).read_text()).items()}
 
 
 @contextlib.contextmanager
-def _locked(root: Path) -> Iterator[None]:
-    """Several runs may record at once, and a unit test may compare the two files meanwhile."""
-    descriptor = os.open((root / RECORD).parent, os.O_RDONLY)
+def _locked(directory: Path) -> Iterator[None]:
+    """Several runs may record at once."""
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
@@ -97,62 +80,16 @@ def _locked(root: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _replace(root: Path, name: str, text: str) -> None:
-    """Leaves the old or the new content after a power cut, and nothing else that git would list."""
-    temporary, status = root / "build/results.tmp", (root / name).stat()
-    temporary.parent.mkdir(exist_ok=True)
-    with temporary.open("w") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    if os.geteuid() == 0:
-        os.chown(temporary, status.st_uid, status.st_gid)
-    temporary.replace(root / name)
-
-
 def record(root: Path, name: str, entry: Entry) -> None:
-    with _locked(root):
-        # One line for each suite, so that git can merge the results of different ones.
-        lines = [
-            f'  "{suite}": {json.dumps({key: value for key, value in fields.items() if value})}'
-            for suite, latest in sorted((read(root) | {name: entry}).items())
-            for fields in [dataclasses.asdict(latest)]
-        ]
-        _replace(root, RECORD, "{\n" + ",\n".join(lines) + "\n}\n")
-        _replace(root, PAGE, _render_page(root))
-
-
-def _row(suite: Suite, entry: Entry) -> str:
-    result = f"{entry.result.capitalize()}{' with `FULL=1`' * entry.full}. {entry.note}".strip()
-    code = f"`{entry.commit}`" if entry.commit else entry.release
-    minutes = f"{entry.seconds / 60:.1f}" if entry.commit else ""
-    budget = f"{suite.minutes:g}" if suite.minutes else ""
-    cells = (f"`{suite.name.removeprefix('test-')}`", result, code, entry.date, minutes, budget)
-    return "|" + "".join(f" {cell} |" if cell else " |" for cell in cells) + "\n"
-
-
-def _render_page(root: Path) -> str:
-    entries = read(root)
-    rows = [
-        _row(suite, entries.get(name, Entry("has not run")))
-        for name, suite in load_suites(root).items()
-        if suite.tier or name in entries
-    ]
-    page, count = _TABLE.subn(lambda _: _HEADER + "".join(rows), (root / PAGE).read_text())
-    if count != 1:
-        raise ValueError(f"{PAGE} must have one table that starts with: {_HEADER}")
-    return page
-
-
-def is_page_current(root: Path) -> bool:
-    with _locked(root):
-        return (root / PAGE).read_text() == _render_page(root)
-
-
-def update_page(root: Path) -> None:
-    with _locked(root):
-        _replace(root, PAGE, _render_page(root))
-
-
-if __name__ == "__main__":
-    update_page(ROOT)
+    """Leaves the old or the new record after a power cut."""
+    path = root / RECORD
+    with _locked(path.parent):
+        entries = {
+            suite: dataclasses.asdict(latest) for suite, latest in (read(root) | {name: entry}).items()
+        }
+        temporary = path.with_suffix(".tmp")
+        with temporary.open("w") as file:
+            json.dump(entries, file, indent=2)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)

@@ -8,6 +8,7 @@ import contextlib
 import itertools
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from scripts.suite_table import Suite, command_variables, is_on
+from scripts.suite_table import Suite, is_on, pytest_arguments
 
 _FAILURE = re.compile(r"^(?:(?:FAILED|ERROR) tests/|E  |molecule: |fatal: |failed: )|: error: ")
 # Standard input is a pipe from the runner, so it also ends when the runner gets SIGKILL.
@@ -35,8 +36,6 @@ class Result:
     output: str = ""
     #: The share of the machine's CPU time that was used meanwhile. Near 1, only less work makes it faster.
     busy: float | None = None
-    #: The budget does not cover a run with FULL=1, or one with only the CPU time that others leave.
-    has_budget: bool = True
 
     def __str__(self) -> str:
         if self.skipped:
@@ -46,8 +45,6 @@ class Result:
         text = f"{'FAILED after' if self.failed else 'passed in'} {self.seconds:.0f} s"
         if self.busy is not None:
             text += f", CPUs {self.busy:.0%} busy"
-        if self.has_budget and self.suite.minutes and self.seconds > 60 * self.suite.minutes:
-            text += f", OVER ITS BUDGET of {self.suite.minutes:g} min"
         return text
 
     def failure_lines(self) -> list[str]:
@@ -66,16 +63,16 @@ class _Job:
 
     def __init__(self, suite: Suite, root: Path, reports: Path, *, in_background: bool) -> None:
         self.suite, self._in_background = suite, in_background
-        self._is_full, self._is_low = is_on(os.environ, "FULL"), in_background and suite.low_priority
         # A file instead of a pipe, which a process that a test leaves behind would keep open.
         self._log, self._printed_bytes = reports / f"{suite.name}.log", 0
         self._started, self._ticks = time.monotonic(), _cpu_ticks()
-        shorten = "" if self._is_full or command_variables(suite, os.environ) else suite.shorten
-        pytest = f'pytest() {{ .venv/bin/pytest --junitxml="$JUNIT_XML" "$@" {shorten}; }}'
-        command = ["bash", "-ec", "\n".join([_WATCHDOG, pytest, suite.run])]
+        selection = shlex.join(pytest_arguments(suite, os.environ))
+        pytest = f'pytest() {{ .venv/bin/pytest --junitxml="$JUNIT_XML" "$@" {selection}; }}'
+        directories = f"DIRECTORIES={shlex.quote(' '.join(suite.directories))}"
+        command = ["bash", "-ec", "\n".join([_WATCHDOG, pytest, directories, suite.run])]
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                ["nice", "-n", "19", *command] if self._is_low else command,
+                ["nice", "-n", "19", *command] if in_background and suite.low_priority else command,
                 cwd=root,
                 env={**os.environ, "JUNIT_XML": str(reports / f"{suite.name}.xml")},
                 stdin=subprocess.PIPE,
@@ -115,7 +112,6 @@ class _Job:
             interrupted=is_stopping,
             output=self._log.read_text(errors="replace"),
             busy=None if self._in_background else 1 - idle / max(total, 1),
-            has_budget=not (self._is_full or self._is_low),
         )
 
 
@@ -158,7 +154,7 @@ class Runner:
         for position, suite in enumerate(suites):
             overlaps = suite.background and not all(later.background for later in suites[position:])
             if not (result := self._reason_to_skip(suite)):
-                print(f"== make {suite.name}{' (in the background)' * overlaps}", flush=True)
+                print(f"== {suite.make_command}{' (in the background)' * overlaps}", flush=True)
                 result = self._build_needs(suite)
             if result:
                 self._results[suite.name] = result
@@ -172,7 +168,7 @@ class Runner:
             else:
                 self._wait_for(suite)
         for suite in in_background:
-            print(f"== output of make {suite.name}", flush=True)
+            print(f"== output of {suite.make_command}", flush=True)
             self._wait_for(suite)
             print(self._results[suite.name].output, end="", flush=True)
 
@@ -182,7 +178,7 @@ class Runner:
         if any(result.failed for result in self._results.values()) and not is_on(os.environ, "KEEP_GOING"):
             return Result(suite, skipped="an earlier suite failed; KEEP_GOING=1 runs it anyway")
         if suite.root and os.geteuid() != 0:
-            reason = f"a real cluster needs root (podman, bridges, cgroups); run `sudo make {suite.name}`"
+            reason = f"a real cluster needs root (podman, bridges, cgroups); run `sudo {suite.make_command}`"
             return Result(suite, failed=os.environ.get("CI") == "true", skipped=reason)
         return None
 

@@ -1,4 +1,4 @@
-"""Reads tests/suites.toml, and decides which variables change what a suite tests."""
+"""Reads tests/suites.toml, finds a test's suite, and decides which variables change what a suite tests."""
 
 import re
 import sys
@@ -15,41 +15,82 @@ _SELECTING = re.compile(
 )
 #: Variables that only say how the suites run, or where their programs are.
 _HARMLESS = re.compile(
-    r"CI|FULL|(UNIT_|PYTEST_)?JOBS|KEEP_GOING|RERUN|SUITES|PATH|PWD|PYTHON"
+    r"CI|FULL|(UNIT_|PYTEST_)?JOBS|KEEP_GOING|RERUN|SUITES|TIER|DIRECTORIES|PATH|PWD|PYTHON"
     r"|OPENSEARCH|PLATFORM_SOURCES|RELEASE_BUILDS|UPSTREAM(_OLDER)?_BIN"
 )
 
 
 @dataclass(frozen=True)
 class Suite:
-    """One entry of the table, which describes the fields."""
+    """An entry of the table, which describes the fields, in one of its tiers."""
 
-    name: str
+    target: str
     about: str
-    run: str
+    run: str = "pytest -q --durations=10 $DIRECTORIES"
     tier: int | None = None
-    minutes: float | None = None
+    has_other_tiers: bool = False
+    directories: Sequence[str] = ()
+    #: The directories of other suites that are inside `directories`.
+    nested: Sequence[str] = ()
     needs: Sequence[str] = ()
-    shorten: str = ""
     root: bool = False
-    emulated: bool = False
     background: bool = False
     low_priority: bool = False
 
+    @property
+    def name(self) -> str:
+        """Its name in the summary, the record and build/junit/."""
+        return f"{self.target}-tier{self.tier}" if self.has_other_tiers else self.target
 
-def load_suites(root: Path = ROOT) -> dict[str, Suite]:
+    @property
+    def make_command(self) -> str:
+        return f"make {self.target} TIER={self.tier}" if self.has_other_tiers else f"make {self.target}"
+
+    def contains(self, path: str) -> bool:
+        return _is_inside(path, self.directories) and not _is_inside(path, self.nested)
+
+
+def _is_inside(path: str, directories: Sequence[str]) -> bool:
+    return any(path.startswith(f"{directory}/") for directory in directories)
+
+
+def load_suites(root: Path = ROOT) -> list[Suite]:
     table = tomllib.loads((root / "tests/suites.toml").read_text())
-    return {name: Suite(name, **fields) for name, fields in table.items()}
+    owners = {path: target for target, entry in table.items() for path in entry.get("directories", ())}
+    suites = []
+    for target, entry in table.items():
+        tiers = entry.pop("tiers", [None])
+        overrides = {tier: entry.pop(f"tier{tier}", {}) for tier in tiers}
+        for tier in tiers:
+            fields = entry | overrides[tier]
+            directories = fields.get("directories", ())
+            nested = [
+                path for path, owner in owners.items() if owner != target and _is_inside(path, directories)
+            ]
+            suites.append(Suite(target, tier=tier, has_other_tiers=len(tiers) > 1, nested=nested, **fields))
+    return suites
 
 
-def select(suites: Mapping[str, Suite], names: Sequence[str]) -> list[Suite]:
+def select(suites: Sequence[Suite], names: Sequence[str], only_tier: str = "") -> list[Suite]:
+    """Each name is a make target, or a tier such as `tier1`."""
     selected: dict[str, Suite] = {}
     for name in names:
-        matches = {key: suite for key, suite in suites.items() if name in (key, f"tier{suite.tier}")}
+        matches = {suite.name: suite for suite in suites if name in (suite.target, f"tier{suite.tier}")}
         if not matches:
             sys.exit(f"There is no suite {name}. `make help` lists the suites.")
         selected |= matches
-    return list(selected.values())
+    in_tier = [suite for suite in selected.values() if only_tier in ("", str(suite.tier))]
+    if not in_tier:
+        sys.exit(f"No test of {' or '.join(names)} is in tier {only_tier}. Leave out TIER.")
+    return in_tier
+
+
+def pytest_arguments(suite: Suite, environment: Mapping[str, str]) -> list[str]:
+    """Returns what makes pytest run this tier's tests in the suite's directories."""
+    markers = [f"tier{suite.tier}"] if suite.tier else []
+    if not is_on(environment, "FULL") and not command_variables(suite, environment):
+        markers.append("not long")
+    return [*(f"--ignore={directory}" for directory in suite.nested), "-m", " and ".join(markers)]
 
 
 def is_on(environment: Mapping[str, str], name: str) -> bool:

@@ -2,7 +2,7 @@
 
 It stops at the first failed suite unless KEEP_GOING is set. The failures are repeated before those lines,
 because a CI system may show only the end of the output. The Makefile calls it, with its variables in the
-environment.
+environment. A suite with several tiers runs once for each, or only for TIER.
 
 Results of the third tier are recorded. With --continue all results are, and suites that have passed on the
 same code are left out unless RERUN is set.
@@ -122,7 +122,7 @@ def _refuse_leftover_machines() -> None:
 def _summarize(results: Sequence[Result], recorder: Recorder, seconds: float) -> None:
     for result in results:
         if result.failed and result.output and len(results) > 1:
-            print(f"== failures of make {result.suite.name}", *result.failure_lines(), sep="\n")
+            print(f"== failures of {result.suite.make_command}", *result.failure_lines(), sep="\n")
     print()
     for result in results:
         obstacle = "" if result.skipped else recorder.obstacles.get(result.suite.name)
@@ -133,7 +133,7 @@ def _summarize(results: Sequence[Result], recorder: Recorder, seconds: float) ->
 def main(arguments: Sequence[str], root: Path = suite_table.ROOT) -> int:
     started, reports, continues = time.monotonic(), root / "build/junit", "--continue" in arguments
     names = [argument for argument in arguments if argument != "--continue"]
-    suites = suite_table.select(suite_table.load_suites(root), names)
+    suites = suite_table.select(suite_table.load_suites(root), names, os.environ.get("TIER", ""))
     recorder = Recorder(root, reports, [suite for suite in suites if continues or suite.tier == 3])
     for obstacle in sorted(set(recorder.obstacles.values())):
         affected = [name for name, reason in recorder.obstacles.items() if reason == obstacle]
@@ -147,8 +147,6 @@ def main(arguments: Sequence[str], root: Path = suite_table.ROOT) -> int:
                 results[suite.name] = Result(suite, skipped=reason)
                 print(f"== Skipping {suite.name}: {reason}", flush=True)
     pending = [suite for suite in suites if suite.name not in results]
-    if continues and not recorder.obstacles:
-        suite_results.update_page(root)  # A run may have been killed between the record and the page.
     if continues and any(
         "need-kubectl" in suite.needs or "need-packages" in suite.needs for suite in pending
     ):

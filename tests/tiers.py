@@ -6,10 +6,12 @@
 | ``tier2`` | ``.ci/run`` | root and Debian's packages |
 | ``tier3`` | ``make test-all`` | Go, qemu, a lot of time |
 
-A test's own marker decides. Without one, its path does, and a test that needs etcd is at least in tier 2.
-A parity test that uses the fixture ``upstream`` is in tier 3.
+A test's directory decides its suite, and the test runs in the first tier that tests/suites.toml gives that
+directory. The markers ``tier2`` and ``tier3`` postpone it to a later tier of the same suite. So does a need:
+a component test with etcd waits for tier 2, and a parity test with upstream's binaries for tier 3.
 """
 
+import functools
 import os
 import platform
 import re
@@ -17,29 +19,15 @@ from collections.abc import Generator
 
 import pytest
 
+from scripts import suite_table
+
 MARKERS = ("tier1", "tier2", "tier3")
 #: Seconds for a test and its fixtures, unless it has the marker ``timeout`` or pytest has ``--timeout``. They
 #: only stop a test that hangs, so they are far more than the slowest one needs on a busy machine.
 TIMEOUTS = {"tier1": 600, "tier2": 1800, "tier3": 4 * 3600}
 #: Tests in these directories install a cluster, and get at least these seconds.
 _CLUSTER_PATHS, _CLUSTER_TIMEOUT = ("tests/e2e/", "tests/convergence/"), 3600
-#: The longest matching prefix counts. Everything else is in tier 3.
-_PATHS = {
-    "tests/unit/": 1,
-    "tests/chaos/": 2,
-    "tests/component/": 2,
-    "tests/component/apiserver/": 1,
-    "tests/component/client/": 1,
-    "tests/component/controller_manager/": 1,
-    "tests/component/dev/": 1,
-    "tests/component/http11/": 1,
-    "tests/component/kubeforge/cloud/": 3,
-    "tests/component/rpc/": 1,
-    "tests/component/scheduler/": 1,
-    "tests/integration/": 2,
-    "tests/integration/test_client_go.py": 3,
-    "tests/parity/": 2,
-}
+_SUITES = suite_table.load_suites()
 #: Tests that may skip in CI: the start of the test's ID, the start of its reason, and why that is acceptable.
 ALLOWED_SKIPS = (
     ("tests/e2e/test_migrated_settings.py", "needs coredns", "Debian 12 does not package CoreDNS"),
@@ -78,9 +66,20 @@ ALLOWED_SKIPS = (
 _MISSING_CLIENT = "is not there: scripts/fetch_clients.py"
 
 
-def tier_of(path: str, *, needs_etcd: bool) -> int:
-    prefix = max((prefix for prefix in _PATHS if path.startswith(prefix)), key=len, default=None)
-    return max(_PATHS[prefix] if prefix else 3, 2 if needs_etcd else 1)
+@functools.cache
+def _tiers_that_run(path: str) -> list[int]:
+    """Tests outside the tiered suites count as tier 3."""
+    return sorted(suite.tier for suite in _SUITES if suite.tier and suite.contains(path)) or [3]
+
+
+def tier_of(path: str, *, postponed_to: int | None = None) -> int:
+    tiers = _tiers_that_run(path)
+    if postponed_to and postponed_to not in tiers:
+        raise pytest.UsageError(
+            f"A test in {path} is marked for tier {postponed_to}, in which no suite runs that directory. "
+            "Remove the marker, or add the tier to the suite in tests/suites.toml."
+        )
+    return postponed_to or tiers[0]
 
 
 def _needs_etcd(item: pytest.Item) -> bool:
@@ -102,11 +101,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
+    path = item.nodeid.partition("::")[0]
     markers = [marker for marker in MARKERS if item.get_closest_marker(marker)]
-    if not markers and _needs_upstream(item):
-        item.add_marker("tier3")
-    elif not markers:
-        item.add_marker(f"tier{tier_of(item.nodeid, needs_etcd=_needs_etcd(item))}")
+    if markers:
+        tier_of(path, postponed_to=MARKERS.index(markers[-1]) + 1)
+    else:
+        earliest_tier = 3 if _needs_upstream(item) else 2 if _needs_etcd(item) else 1
+        item.add_marker(f"tier{max(tier_of(path), earliest_tier)}")
     # Of a function's marker and a parameter's, the later tier counts.
     item.own_markers[:] = [marker for marker in item.own_markers if marker.name not in markers[:-1]]
     _set_timeout(item)
@@ -132,7 +133,7 @@ def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> N
         report.outcome = "failed"
         report.longrepr = (
             f"Skipped in CI: {reason}\n"
-            "Install what the test needs, move it to a later tier, or allow the skip in tests/tiers.py."
+            "Install what the test needs, mark it for a later tier, or allow the skip in tests/tiers.py."
         )
 
 

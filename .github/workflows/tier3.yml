@@ -17,21 +17,23 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - suites: test-go test-operators test-clients
+          - suites: test-component test-simulated-clouds
+          - suites: test-operators test-clients
           - suites: test-layouts test-first-run test-air-gap
           - suites: test-clusters
+          - suites: test-ha test-single-node
           - suites: test-years test-volumes
             packages: postgresql
-          - suites: test-trixie test-jammy test-noble test-other-systems test-trixie-ha
+          - suites: test-distributions
           - suites: test-conformance test-program-versions
           - suites: test-gateway test-flannel
-          - suites: test-vm test-host
+          - suites: test-vm
             packages: openssh-server
-          - suites: test-aarch64 test-resolute
-            packages: qemu-system-arm qemu-user-static arch-test
+          - suites: test-servers
+            packages: openssh-server qemu-system-arm qemu-user-static arch-test
           - suites: test-upstream
-          - suites: test-parity test-opensearch test-terraform
-          - suites: test-chaos test-growth test-cpu-time test-sanitizers
+          - suites: test-parity test-opensearch
+          - suites: test-chaos test-growth test-unit test-sanitizers
           - suites: test-convergence
           - suites: test-interruptions test-interleavings
           - suites: test-platform
@@ -58,7 +60,7 @@ jobs:
         env:
           SUITES: ${{ matrix.suites }}
         run: |
-          sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" CI=true make test-all FULL=1 RERUN=1 KEEP_GOING=1 \
+          sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" CI=true make test-all TIER=3 FULL=1 RERUN=1 KEEP_GOING=1 \
             SUITES="$SUITES"
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f  # v7.0.0
         if: always()

@@ -237,7 +237,7 @@ EXEMPT = {
     "node_cidr_mask_size": "It reaches existing nodes only in a migration; see tests/migration.",
     "cgroup_driver": "Running pods stay in their cgroups, so it cannot be changed with a workload.",
     "container_runtime.endpoint": "Running pods cannot move to another runtime.",
-    "container_runtime.detect_nvidia": "It needs NVIDIA's runtime; see tests/e2e/test_runtimes.py.",
+    "container_runtime.detect_nvidia": "It needs NVIDIA's runtime; see tests/e2e/distributions.",
     "network.encryption": "The kernel needs WireGuard or ESP; see `make test-emulated`.",
     "network.vxlan_checksum_offload": "flannel, which the walks combine with VXLAN, has no such setting.",
     "kube_proxy": "Without a replacement, the workload's Service stops working.",

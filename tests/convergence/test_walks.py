@@ -24,7 +24,7 @@ def fresh_state(directory, files, row, problems):
         return walk.settled_snapshot()
 
 
-@pytest.mark.parametrize("installs", [1, 2])
+@pytest.mark.parametrize("installs", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_turning_most_features_on_and_off_gives_the_same_cluster_as_a_fresh_install(
     tmp_path, files, installs
 ):
@@ -60,6 +60,7 @@ def check_node_storage_is_removed_only_without_volumes(walk):
 
 
 @pytest.mark.parametrize("name", WALKS)
+@pytest.mark.long
 def test_every_step_gives_the_same_cluster_as_a_fresh_install(tmp_path, files, name):
     if "flannel" in name and not (files.directory / "flannel.tar").exists():
         assert shutil.which("go"), "flannel's images are built with Go 1.27"

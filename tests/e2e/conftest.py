@@ -1,7 +1,7 @@
 """One cluster of six machines for most end-to-end tests, brought up and removed by the real command line.
 
 Its tests come first, and those that break machines come last among them. Modules that bring up a cluster
-for themselves follow, one at a time.
+for themselves follow, one at a time. Each subdirectory is a suite of its own.
 """
 
 import contextlib
@@ -55,11 +55,9 @@ _SHARED_ORDER = (
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    e2e_items = [item for item in items if item.path.parent == _HERE and not _is_repeated(item)]
-    for item in e2e_items:
-        item.add_marker(pytest.mark.e2e)
-    e2e_items.sort(key=_run_order)
-    other_items = [item for item in items if item.path.parent != _HERE]
+    kept = [item for item in items if not _is_repeated(item)]
+    e2e_items = sorted((item for item in kept if item.path.parent == _HERE), key=_run_order)
+    other_items = [item for item in kept if item.path.parent != _HERE]
     items[:] = other_items + e2e_items
 
 
@@ -76,7 +74,8 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
 def _is_repeated(item: pytest.Item) -> bool:
     """Whether the test's module says that it would only repeat the same check with other parameters."""
     assert isinstance(item, pytest.Function)
-    return hasattr(item.module, "is_repeated") and item.module.is_repeated(item)
+    is_asked = item.path.is_relative_to(_HERE) and hasattr(item.module, "is_repeated")
+    return is_asked and item.module.is_repeated(item)
 
 
 def _run_order(item: pytest.Item) -> int:

@@ -16,6 +16,8 @@ from tests.e2e import machines
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, eventually, run, service, web_deployment
 from tests.support import log_stores
 
+pytestmark = pytest.mark.long  # `test-distributions` runs these tests on other releases.
+
 _NAME = "e2e-features"
 _ADDRESSES = {"cp1": "10.73.0.11", "w1": "10.73.0.21"}
 _VIP, _POOL_START, _POOL_END = "10.73.0.10", "10.73.0.100", "10.73.0.103"

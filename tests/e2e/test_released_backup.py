@@ -47,7 +47,9 @@ def finish_rotation(cluster: Cluster) -> None:
     cluster.kubeforge("status")
 
 
-@pytest.mark.parametrize("commit", [LAST_WITH_SHARED_PROXY, RELEASED[-1]])
+@pytest.mark.parametrize(
+    "commit", [pytest.param(LAST_WITH_SHARED_PROXY, marks=pytest.mark.long), RELEASED[-1]]
+)
 def test_state_and_backup_outlast_the_upgrade_and_the_rollback(commit: str, tmp_path: Path) -> None:
     (tmp_path / "released").mkdir()
     released, backup = install_release(commit, tmp_path / "released"), tmp_path / "backup.tar"

@@ -13,6 +13,8 @@ from tests.e2e import two_families
 from tests.e2e.cluster import IMAGE, Cluster, copy_inventory, eventually, run, service, web_deployment
 from tests.e2e.restoring import restore_and_expire_watches
 
+pytestmark = pytest.mark.long  # `test-distributions` runs these tests on other releases.
+
 RUNTIMES = {"shim": {"path": "/usr/bin/containerd-shim-runc-v2", "overhead": {"memory": "8Mi"}}}
 
 

@@ -46,7 +46,6 @@ def measure(selected: list[tuple[str, ...]], directory: Path, meter: str = "cpu"
     assert code == 0 and len(lines) == len(selected), f"The logs are in {directory}:\n{failures}"
 
 
-@pytest.mark.tier2
 def test_every_pair_of_fields_of_a_kind_grows_together_in_some_case() -> None:
     covered = {frozenset(pair) for case in cases.pairs() for pair in itertools.combinations(case, 2)}
     for kind in examples.OBJECTS:
@@ -54,28 +53,28 @@ def test_every_pair_of_fields_of_a_kind_grows_together_in_some_case() -> None:
         assert {frozenset(pair) for pair in itertools.combinations(paths, 2)} <= covered
 
 
-@pytest.mark.tier2
 def test_every_field_grows_in_the_short_variant() -> None:
     assert {path for case in cases.covering_pairs() for path in case} >= set(fields.growable())
 
 
-@pytest.mark.parametrize("meter", [pytest.param("calls", marks=pytest.mark.tier2), "cpu"])
+@pytest.mark.parametrize("meter", ["calls", pytest.param("cpu", marks=pytest.mark.tier3)])
 def test_sample_of_fields_costs_linear_work(tmp_path: Path, meter: str) -> None:
     assert {path for case in _SAMPLE for path in case} <= set(fields.growable())
     measure(list(_SAMPLE), tmp_path, meter)
 
 
-@pytest.mark.tier2
 @pytest.mark.timeout(1800)
 def test_extreme_values_and_unusual_spellings_harm_no_service(tmp_path: Path) -> None:
     measure([(name,) for name in (*extremes.CASES, *extremes.NODE_STATUSES)], tmp_path, "calls")
 
 
 @pytest.mark.timeout(24 * 3600)
+@pytest.mark.tier3
 def test_each_field_alone_costs_linear_work(tmp_path: Path) -> None:
     measure(cases.singles()[:: 1 if _RUNS_EVERY_CASE else 40], tmp_path)
 
 
 @pytest.mark.timeout(24 * 3600)
+@pytest.mark.tier3
 def test_fields_in_pairs_cost_linear_work(tmp_path: Path) -> None:
     measure(cases.pairs() if _RUNS_EVERY_CASE else cases.covering_pairs(), tmp_path)

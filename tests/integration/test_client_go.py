@@ -9,6 +9,8 @@ import pytest
 
 from tests.component.apiserver.running_server import RunningServer
 
+pytestmark = pytest.mark.tier3
+
 PROGRAM = Path(__file__).parents[2] / ".cache" / "bin" / "client-go-checks"
 CHECKS = (
     "typed",

@@ -31,13 +31,11 @@ def explore(*arguments: str) -> str:
     return result.stdout
 
 
-@pytest.mark.tier2
 def test_every_controller_has_a_scenario_or_a_reason():
     tested = {name for scenario in SCENARIOS.values() for name in scenario.subject}
     assert CONTROLLERS.keys() - tested == WITHOUT_SCENARIO.keys()
 
 
-@pytest.mark.tier2
 def test_sample_of_interleavings_and_regressions_keep_the_invariants():
     names = sorted(SCENARIOS, key=lambda name: random.Random(f"{SEED} {name}").random())[:SAMPLE_SCENARIOS]
     pattern = f"^({'|'.join(names)})$"

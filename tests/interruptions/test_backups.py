@@ -11,7 +11,6 @@ from tests.interruptions import backups, end_state, volumes
 from tests.interruptions.operations import Operation
 from tests.interruptions.sites import run_with_output
 
-pytestmark = pytest.mark.tier2
 S3 = {
     "target": "s3://backups/test",
     "s3": {"endpoint": "http://127.0.0.1:9", "access_key": "a", "secret_key": "b"},

@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from control_plane.api import meta
 from kubeforge.membership import removal
 from kubeforge.remote_state import revisions
@@ -11,7 +9,6 @@ from kubeforge.state import journal, revocations
 from tests.interruptions import hosting, operations, volumes, workloads
 from tests.interruptions.sites import run_with_output
 
-pytestmark = pytest.mark.tier2
 LEDGER = operations.OPERATIONS["volume-move"]
 STOPPED = LEDGER._replace(preparation=("stop_ledger", lambda site: site.settle()))
 BOTH = set(workloads.LEDGER_VOLUMES.values())

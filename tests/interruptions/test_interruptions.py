@@ -31,7 +31,6 @@ def check(harness: cases.Harness, case: cases.Case) -> list[str]:
     return result.reached
 
 
-@pytest.mark.tier2
 @pytest.mark.parametrize("operation", SAMPLE)
 def test_sample_of_interruptions_ends_like_an_uninterrupted_run(harness, operation):
     choices = random.Random(f"{SEED} {operation}")
@@ -39,7 +38,6 @@ def test_sample_of_interruptions_ends_like_an_uninterrupted_run(harness, operati
     assert check(harness, chain.at(choices.sample(sorted(chain.points), SAMPLE[operation])))
 
 
-@pytest.mark.tier2
 @pytest.mark.parametrize(
     "case", os.environ["INTERRUPTION"].splitlines() if "INTERRUPTION" in os.environ else REGRESSIONS
 )

@@ -203,7 +203,7 @@ class Administrator:
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param("10", marks=pytest.mark.tier2),
+        "10",
         *(pytest.param(seed, marks=pytest.mark.tier3) for seed in SEEDS),
     ],
 )

@@ -5,6 +5,8 @@ import pytest
 from tests.interruptions import machines
 from tests.interruptions.operations import OPERATIONS, Operation
 
+pytestmark = pytest.mark.tier3
+
 COMMANDS = OPERATIONS | {
     "backup": Operation("backup {directory}/backup.tar"),
     "rollback": Operation("rollback --yes"),

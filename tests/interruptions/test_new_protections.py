@@ -2,13 +2,11 @@
 
 import textwrap
 
-import pytest
 import yaml
 
 from tests.interruptions import operations
 from tests.interruptions.sites import run_with_output
 
-pytestmark = pytest.mark.tier2
 UNCHANGED = operations.OPERATIONS["settings"]._replace(settings={})
 
 

@@ -13,7 +13,7 @@ IN_CI = ("feature-removal", "last-workers", "upgrade")
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=pytest.mark.tier2 if name in IN_CI else pytest.mark.tier3)
+        pytest.param(name, marks=() if name in IN_CI else pytest.mark.tier3)
         for name, operation in OPERATIONS.items()
         if operation.command.split()[0] == "up" and operation.succeeds
     ],

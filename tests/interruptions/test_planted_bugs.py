@@ -60,12 +60,22 @@ def use_keys_before_sharing_them(patch):
 @pytest.mark.parametrize(
     ("plant", "operation", "mode", "admin_host"),
     [
-        pytest.param(forget_the_member_first, "remove", "fail", "same", marks=pytest.mark.tier2),
-        (forget_an_interrupted_upload, "remove", "after", "same"),
-        (keep_an_unchecked_wave, "bad-setting", "after", "new"),
-        (restart_only_what_this_run_has_changed, "upgrade", "after", "same"),
-        (resume_a_rotation_at_its_last_step, "rotate-service-accounts", "after", "same"),
-        (use_keys_before_sharing_them, "rotate-encryption", "after", "new"),
+        (forget_the_member_first, "remove", "fail", "same"),
+        pytest.param(forget_an_interrupted_upload, "remove", "after", "same", marks=pytest.mark.tier3),
+        pytest.param(keep_an_unchecked_wave, "bad-setting", "after", "new", marks=pytest.mark.tier3),
+        pytest.param(
+            restart_only_what_this_run_has_changed, "upgrade", "after", "same", marks=pytest.mark.tier3
+        ),
+        pytest.param(
+            resume_a_rotation_at_its_last_step,
+            "rotate-service-accounts",
+            "after",
+            "same",
+            marks=pytest.mark.tier3,
+        ),
+        pytest.param(
+            use_keys_before_sharing_them, "rotate-encryption", "after", "new", marks=pytest.mark.tier3
+        ),
     ],
 )
 def test_chain_finds_a_planted_bug(harness, monkeypatch, plant, operation, mode, admin_host):

@@ -6,7 +6,6 @@ from control_plane.api import meta
 from tests.interruptions import effects, invariants, points
 from tests.interruptions.operations import OPERATIONS
 
-pytestmark = pytest.mark.tier2
 RESTORE = OPERATIONS["restore"]
 
 

@@ -12,7 +12,6 @@ from tests.interruptions.machines import BAD_RELEASE
 from tests.interruptions.operations import OPERATIONS, Operation
 from tests.interruptions.sites import run_with_output
 
-pytestmark = pytest.mark.tier2
 EDITS = {
     "taints": {name: ["broken=yes:NoExecute"] for name in ("w1", "w2")},
     "settings": {"component_flags": {"kubelet": {"v": "7"}}},

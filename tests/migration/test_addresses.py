@@ -12,6 +12,8 @@ from tests.e2e.cluster import eventually
 from tests.migration import hostile_workloads
 from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadedCluster]:

@@ -20,6 +20,8 @@ from tests.flannel import images as flannel_images
 from tests.migration.loaded_cluster import FLAG, NAMESPACE, PREFIX, LoadedCluster, running
 from tests.platform_stack.mirror import Mirror
 
+pytestmark = pytest.mark.long
+
 _MIRROR_PORT = 15000
 _SOURCES = Path(path).resolve() if (path := os.environ.get("PLATFORM_SOURCES")) else None
 _TRACES = {

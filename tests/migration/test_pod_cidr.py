@@ -11,6 +11,8 @@ from kubeforge import errors
 from tests.e2e.cluster import container, eventually
 from tests.migration.loaded_cluster import FLAG, LoadedCluster, running
 
+pytestmark = pytest.mark.long
+
 _STATIC_POD = "/etc/kubernetes/manifests/static.json"
 
 

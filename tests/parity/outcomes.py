@@ -21,7 +21,7 @@ _REPORTED = 25
 
 
 def write_recording(path: Path, outcomes: Outcomes) -> None:
-    """Writes upstream's outcomes, one scenario a line, if ``make test-parity RECORD=1`` asked for that."""
+    """Writes upstream's outcomes, one scenario a line, for ``make test-parity TIER=3 RECORD=1``."""
     if not os.environ.get("PARITY_RECORD"):
         return
     lines = (
@@ -44,7 +44,7 @@ def assert_same(upstream: Outcomes, ours: Outcomes, explain: Explainer = lambda 
     """
     assert ours, "No scenario ran."
     missing = sorted(ours.keys() - upstream.keys())
-    assert not missing, f"Upstream has no outcome for {missing[:5]}. Run: make test-parity RECORD=1"
+    assert not missing, f"Upstream has no outcome for {missing[:5]}. Run: make test-parity TIER=3 RECORD=1"
     accepted = {difference.name for difference in differences.accepted_differences()}
     explained: Counter[str] = Counter()
     unexplained = []

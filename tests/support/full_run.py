@@ -1,4 +1,4 @@
-"""Whether `FULL=1` asks for the long variant of each suite, instead of the one that fits its time budget."""
+"""Whether `FULL=1` asks for the long variant of each suite."""
 
 import os
 

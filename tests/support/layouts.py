@@ -1,7 +1,7 @@
 """The cluster layouts that the manual shows, as inventories for local machines.
 
 ``tests/component/kubeforge/test_layouts.py`` checks each one without machines, and
-``tests/e2e/test_layouts.py`` takes each through its whole life cycle.
+``tests/e2e/layouts/test_layouts.py`` takes each through its whole life cycle.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """install.sh touches only its own files, and keeps the old installation if the new one fails.
 
-tests/e2e/test_first_run.py runs it with a package index.
+tests/e2e/first_run/test_first_run.py runs it with a package index.
 """
 
 import os

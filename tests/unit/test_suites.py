@@ -1,6 +1,5 @@
 """The table of suites agrees with the Makefile, and its runner reports every failure and records honestly."""
 
-import itertools
 import json
 import os
 import re
@@ -13,10 +12,9 @@ from xml.etree import ElementTree
 import pytest
 
 from scripts import suite_results, suite_table, suites
-from scripts.suite_runner import Result
 from scripts.suite_table import ROOT, Suite
 
-TIERED = [suite for suite in suite_table.load_suites().values() if suite.tier]
+SUITES = suite_table.load_suites()
 _MAIN = (
     "import pathlib, sys; from scripts import suites; sys.exit(suites.main(sys.argv[1:], pathlib.Path.cwd()))"
 )
@@ -31,15 +29,13 @@ class Checkout:
 
     def __init__(self, root, **table):
         self.root = root
-        for directory in ("tests", "docs", "build"):
+        for directory in ("tests", "build"):
             (root / directory).mkdir()
         os.mkfifo(root / "build/pipe")
         (root / ".gitignore").write_text("build/\n")
-        (root / suite_results.RECORD).write_text("{}")
-        (root / suite_results.PAGE).write_text("Before.\n\n| Suite, without `test-` |\n\nAfter.\n")
         with (root / "tests/suites.toml").open("w") as file:
             for name, entry in table.items():
-                fields = {"about": "", "tier": 3} | (entry if isinstance(entry, dict) else {"run": entry})
+                fields = {"about": "", "tiers": [3]} | (entry if isinstance(entry, dict) else {"run": entry})
                 print(f"[{name}]", file=file)
                 file.writelines(f"{key} = {json.dumps(value)}\n" for key, value in fields.items())
         self.git("init", "--quiet")
@@ -71,40 +67,51 @@ class Checkout:
 
 def test_makefile_defines_what_each_suite_needs():
     defined = re.findall(r"^(need-[\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    assert {need for suite in suite_table.load_suites().values() for need in suite.needs} == set(defined)
+    assert {need for suite in SUITES for need in suite.needs} == set(defined)
 
 
 def test_make_help_lists_every_suite():
     text = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
-    for suite in suite_table.load_suites().values():
-        assert re.search(rf"^{suite.name} +{re.escape(suite.about)}$", text, re.MULTILINE)
+    for suite in SUITES:
+        assert re.search(rf"^{suite.target} +{re.escape(suite.about)}$", text, re.MULTILINE)
 
 
-def test_suites_without_emulation_fit_into_six_hours():
-    assert all(suite.minutes for suite in TIERED)
-    assert sum(suite.minutes for suite in TIERED if not suite.emulated and not suite.background) <= 360
+def test_every_test_file_belongs_to_exactly_one_suite():
+    for file in ROOT.glob("tests/**/test_*.py"):
+        path = file.relative_to(ROOT).as_posix()
+        assert len({suite.target for suite in SUITES if suite.contains(path)}) == 1, f"{path} needs one suite"
 
 
-def test_background_suites_fit_into_the_rest_of_their_tier():
-    for position, suite in enumerate(TIERED):
-        rest = itertools.takewhile(lambda later, tier=suite.tier: later.tier == tier, TIERED[position:])
-        assert suite.minutes <= sum(later.minutes for later in rest if not later.background), suite.name
+@pytest.mark.parametrize("suite", SUITES, ids=lambda suite: suite.name)
+def test_suite_selects_its_tests_only_by_directory(suite):
+    assert all((ROOT / directory).is_dir() for directory in suite.directories)
+    assert not re.search(r"pytest .*( -k| -m| --ignore| --deselect| tests/)", suite.run)
+    assert "pytest " not in suite.run or "$DIRECTORIES" in suite.run
 
 
-def test_support_matrix_shows_the_recorded_results():
-    assert suite_results.read(ROOT).keys() <= suite_table.load_suites().keys()
-    assert suite_results.is_page_current(ROOT), "run `make docs`"
+def test_suite_leaves_out_the_directories_of_other_suites_and_the_tests_of_other_tiers(tmp_path):
+    outer = {"directories": ["tests/a", "tests/b"], "tiers": [2, 3], "run": "pytest $DIRECTORIES"}
+    checkout = Checkout(
+        tmp_path, a=outer | {"tier2.directories": ["tests/b"]}, c={"directories": ["tests/a/c"]}
+    )
+    pytest_program = tmp_path / ".venv/bin/pytest"
+    pytest_program.parent.mkdir(parents=True)
+    pytest_program.write_text('#!/bin/sh\nshift; printf "%s|" "$@"; echo\n')
+    pytest_program.chmod(0o755)
+    assert checkout.run("a") == ["passed", "passed"]
+    assert "== make a TIER=2\ntests/b|-m|tier2 and not long|\n" in checkout.output
+    assert checkout.run("a", TIER="3", FULL="1") == ["passed"]
+    assert "== make a TIER=3\ntests/a|tests/b|--ignore=tests/a/c|-m|tier3|\n" in checkout.output
+
+
+def test_tier_that_a_suite_does_not_have_is_rejected():
+    with pytest.raises(SystemExit, match="No test of test-ha is in tier 1"):
+        suite_table.select(SUITES, ["test-ha"], "1")
 
 
 def test_unknown_suite_is_rejected():
     with pytest.raises(SystemExit, match="no suite test-nothing"):
-        suite_table.select(suite_table.load_suites(), ["tier1", "test-nothing"])
-
-
-def test_suite_over_its_budget_is_reported_and_passes():
-    suite = Suite("s", "", "", minutes=2)
-    assert str(Result(suite, 120)) == "passed in 120 s"
-    assert str(Result(suite, 121)) == "passed in 121 s, OVER ITS BUDGET of 2 min"
+        suite_table.select(SUITES, ["tier1", "test-nothing"])
 
 
 def test_run_stops_at_the_first_failed_suite_and_continues_with_it(tmp_path):
@@ -135,17 +142,17 @@ def test_background_suite_runs_next_to_the_others_and_its_failure_counts(tmp_pat
 
 
 def test_next_tier_waits_for_background_suites(tmp_path):
-    first = {"run": "sleep 0.3; touch build/done", "background": True, "tier": 2}
-    checkout = Checkout(tmp_path, a=first, b={"run": "true", "tier": 2}, c="test -e build/done")
+    first = {"run": "sleep 0.3; touch build/done", "background": True, "tiers": [2]}
+    checkout = Checkout(tmp_path, a=first, b={"run": "true", "tiers": [2]}, c="test -e build/done")
     assert checkout.run("tier2", "tier3") == ["passed"] * 3
 
 
-def test_pass_counts_until_the_code_changes_even_if_the_record_is_committed(tmp_path):
+def test_pass_counts_until_the_code_changes(tmp_path):
     checkout = Checkout(tmp_path, a="true")
     commit = checkout.git("rev-parse", "--short=8", "HEAD").strip()
     assert checkout.run() == ["passed"]
-    assert f"| `a` | Passed. | `{commit}` | 20" in (tmp_path / suite_results.PAGE).read_text()
-    checkout.commit()
+    assert suite_results.read(tmp_path)["a"].commit == commit
+    checkout.git("commit", "--quiet", "--allow-empty", "--message=No change")
     assert checkout.run() == ["NOT"] and checkout.exit_code == 0
     assert f"Skipping a: it passed on the same code ({commit}" in checkout.output
     assert checkout.run(RERUN="1") == checkout.run("a") == ["passed"]
@@ -155,12 +162,12 @@ def test_pass_counts_until_the_code_changes_even_if_the_record_is_committed(tmp_
 
 
 def test_only_the_third_tier_is_recorded_outside_test_all(tmp_path):
-    checkout = Checkout(tmp_path, a={"run": "true", "tier": 1}, b="true")
-    assert checkout.run("tier1") == ["passed"] and checkout.git("status", "--porcelain") == ""
+    checkout = Checkout(tmp_path, a={"run": "true", "tiers": [1]}, b="true")
+    assert checkout.run("tier1") == ["passed"] and not checkout.recorded()
     assert checkout.run("b") == ["passed"] and checkout.recorded() == {"b": "passed"}
 
 
-@pytest.mark.parametrize("path", ["new.py", ".gitignore", suite_results.PAGE])
+@pytest.mark.parametrize("path", ["new.py", ".gitignore"])
 def test_uncommitted_changes_neither_use_nor_change_the_record(tmp_path, path):
     checkout = Checkout(tmp_path, a="test ! -e build/fail")
     checkout.run()
@@ -200,10 +207,10 @@ def test_suite_whose_tests_were_all_skipped_is_not_recorded(tmp_path):
     assert checkout.run() == ["passed"] and not checkout.recorded()
 
 
-def test_full_run_is_not_shortened_and_counts_as_the_short_one_too(tmp_path):
-    checkout = Checkout(tmp_path, a={"run": "type pytest", "shorten": "-k few"})
-    assert checkout.run() == ["passed"] and "-k few" in checkout.output
-    assert checkout.run(FULL="1") == ["passed"] and "-k few" not in checkout.output
+def test_full_run_has_the_long_tests_and_counts_as_the_short_one_too(tmp_path):
+    checkout = Checkout(tmp_path, a="type pytest")
+    assert checkout.run() == ["passed"] and "not long" in checkout.output
+    assert checkout.run(FULL="1") == ["passed"] and "not long" not in checkout.output
     assert checkout.run() == checkout.run(FULL="1") == ["NOT"]
 
 

@@ -48,6 +48,12 @@ def run_with_tiers(directory, *arguments, ci=""):
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
 
 
+def collect(directory, path, source, marker):
+    (directory / path).parent.mkdir(parents=True)
+    (directory / path).write_text(f"import pytest\n{source}\n")
+    return run_with_tiers(directory, "--collect-only", "-m", marker)
+
+
 def test_ci_fails_on_skipped_tests_not_in_allow_list(tmp_path):
     result = run_pytest(tmp_path, "true")
     assert result.returncode == 1
@@ -61,18 +67,24 @@ def test_skipped_tests_are_allowed_outside_ci(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("path", "needs_etcd", "tier"),
+    ("path", "source", "tier"),
     [
-        ("tests/unit/test_new.py", False, 1),
-        ("tests/component/apiserver/test_new.py", False, 1),
-        ("tests/component/apiserver/test_new.py", True, 2),
-        ("tests/component/new/test_new.py", False, 2),
-        ("tests/component/kubeforge/cloud/test_new.py", True, 3),
-        ("tests/e2e/test_new.py", False, 3),
+        ("tests/unit/test_new.py", "def test(): pass", 1),
+        ("tests/unit/test_new.py", "@pytest.mark.tier3\ndef test(): pass", 3),
+        ("tests/component/apiserver/test_new.py", "def test(): pass", 1),
+        ("tests/component/apiserver/test_new.py", "def test(etcd_server): pass", 2),
+        ("tests/component/new/test_new.py", "def test(): pass", 2),
+        ("tests/component/kubeforge/cloud/test_new.py", "def test(etcd_server): pass", 3),
+        ("tests/e2e/test_new.py", "def test(): pass", 3),
     ],
 )
-def test_path_determines_test_tier(path, needs_etcd, tier):
-    assert tiers.tier_of(path, needs_etcd=needs_etcd) == tier
+def test_directory_determines_the_tier_unless_the_test_is_postponed(tmp_path, path, source, tier):
+    assert collect(tmp_path, path, source, f"tier{tier}").returncode == 0
+
+
+def test_marker_of_a_tier_in_which_no_suite_would_run_the_test_is_an_error(tmp_path):
+    result = collect(tmp_path, "tests/e2e/test_new.py", "@pytest.mark.tier2\ndef test(): pass", "tier2")
+    assert "tests/e2e/test_new.py is marked for tier 2" in result.stderr
 
 
 def test_skip_allow_list_has_no_stale_entries():
@@ -83,7 +95,7 @@ def test_skip_allow_list_has_no_stale_entries():
 def test_test_has_the_timeout_of_its_tier(request):
     if request.config.getoption("timeout") is None:
         assert request.node.get_closest_marker("timeout").args == (tiers.TIMEOUTS["tier1"],)
-    assert tiers.timeout_of("tests/e2e/test_smoke.py", "tier1") > tiers.TIMEOUTS["tier2"]
+    assert tiers.timeout_of("tests/e2e/single_node/test_smoke.py", "tier1") > tiers.TIMEOUTS["tier2"]
 
 
 def test_hanging_test_fails_with_the_stacks_of_all_threads(tmp_path):

@@ -38,11 +38,11 @@ def make_targets(name):
 def test_workflow_runs_only_make_targets_that_exist(name):
     defined = " ".join(re.findall(r"^([a-z][\w -]*):(?!=)", MAKEFILE, re.MULTILINE)).split()
     assert make_targets(name)
-    assert set(make_targets(name)) <= {*defined, *suite_table.load_suites()}
+    assert set(make_targets(name)) <= {*defined, *(suite.target for suite in suite_table.load_suites())}
 
 
 def test_scheduled_workflow_runs_every_third_tier_suite_once():
-    names = [suite.name for suite in suite_table.select(suite_table.load_suites(), ["tier3"])]
+    names = [suite.target for suite in suite_table.select(suite_table.load_suites(), ["tier3"])]
     assert sorted(make_targets("tier3")) == sorted(["test-all", *names])
     assert "schedule" in WORKFLOWS["tier3"][True]  # YAML 1.1 reads the key `on` as a boolean.
 

@@ -197,7 +197,10 @@ class AdoptedCluster(Cluster):
         busy.assert_pods_start_and_stop(self)
 
 
-@pytest.fixture(scope="module", params=LAYOUTS)
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(name, marks=() if name == "kubeadm" else pytest.mark.long) for name in LAYOUTS],
+)
 def cluster(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp(request.param)
     addresses = {name: f"10.74.0.{number}" for name, number in LAYOUTS[request.param].items()}

@@ -28,7 +28,7 @@ def binaries(directory):
     return {"version": releases.upstream_version(directory), "path": str(directory), "components": ["all"]}
 
 
-@pytest.fixture(scope="module", params=["single", "ha"])
+@pytest.fixture(scope="module", params=["single", pytest.param("ha", marks=pytest.mark.long)])
 def cluster(request, tmp_path_factory):
     name, network = "e2e-minor", "10.73.1.0/24"
     is_single = request.param == "single"

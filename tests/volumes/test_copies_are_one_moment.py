@@ -15,6 +15,8 @@ from tests.e2e.cluster import Cluster, Object, container, copy_inventory, eventu
 from tests.support import minio
 from tests.volumes import database
 
+pytestmark = pytest.mark.long
+
 NAME, PREFIX = "moments", "10.90.57"
 COPIES = 10
 """Of each kind."""

@@ -113,6 +113,7 @@ def test_scheduled_copy_is_crash_consistent_and_workers_get_no_credentials(
         )
 
 
+@pytest.mark.long
 def test_mistyped_passphrase_stops_up(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as environment:
         environment.setenv(encryption.PASSPHRASE_VARIABLE, "correct house")
@@ -164,6 +165,7 @@ def test_destroyed_nodes_database_returns_with_every_row_from_before_the_copy(
     edit_inventory(cluster, without=node)
 
 
+@pytest.mark.long
 def test_remove_moves_the_volumes_first(cluster: Cluster, client: database.Client) -> None:
     node = the_volume(cluster)["node"]
     with client.writing():
@@ -173,6 +175,7 @@ def test_remove_moves_the_volumes_first(cluster: Cluster, client: database.Clien
     client.check(client.acknowledged)
 
 
+@pytest.mark.long
 def test_restore_in_place_undoes_a_deletion(cluster: Cluster, client: database.Client) -> None:
     saved = cluster.inventory.with_name("saved.tar")
     cluster.kubeforge("backup", str(saved), "--volumes", seconds=600)
@@ -183,6 +186,7 @@ def test_restore_in_place_undoes_a_deletion(cluster: Cluster, client: database.C
     assert "keeps old data that no volume uses" in volumes(cluster, "list")
 
 
+@pytest.mark.long
 def test_restore_into_a_new_cluster_brings_the_volume_back(cluster: Cluster, client: database.Client) -> None:
     node = the_volume(cluster)["node"]
     cluster.down()
@@ -201,6 +205,7 @@ def test_restore_into_a_new_cluster_brings_the_volume_back(cluster: Cluster, cli
     volumes(cluster, "backup")
 
 
+@pytest.mark.long
 def test_new_target_directory_gets_the_next_copy(cluster: Cluster, client: database.Client) -> None:
     edit_inventory(cluster, target="/var/backups/kubeforge", s3={})
     cluster.up()

@@ -17,6 +17,8 @@ from tests.e2e.cluster import (
 )
 from tests.e2e.released import install_release
 
+pytestmark = pytest.mark.long
+
 NAME, FIRST_WITH_COPIES = "old-copies", "d0d2644a"
 _FILL = "head -c 3000000 /dev/urandom >large; mkdir -m 750 d; echo 1 >d/é; ln d/é hard; ln -s d/é soft"
 _DESCRIBE = "stat -c '%N %a %u %h %s' large d/* hard soft; cat large d/* | sha256sum"

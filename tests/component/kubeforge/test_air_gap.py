@@ -1,6 +1,6 @@
 """`kubeforge air-gap` with real Helm, a registry and a mirror, which are gone when the file is used.
 
-Wheels need a package index, so tests/e2e/test_air_gap.py covers them.
+Wheels need a package index, so tests/e2e/air_gap/test_air_gap.py covers them.
 """
 
 import contextlib

@@ -12,7 +12,6 @@ from tests import sshd
 from tests.support.waiting import eventually
 
 pytestmark = [
-    pytest.mark.tier2,
     pytest.mark.skipif(not sshd.program() or os.geteuid() != 0, reason="needs sshd and root"),
 ]
 

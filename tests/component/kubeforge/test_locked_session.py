@@ -15,7 +15,6 @@ from kubeforge.state import local as states
 from tests import sshd
 
 pytestmark = [
-    pytest.mark.tier2,
     pytest.mark.skipif(not sshd.program() or os.geteuid() != 0, reason="needs sshd and root"),
 ]
 

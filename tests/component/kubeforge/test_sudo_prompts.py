@@ -1,4 +1,4 @@
-"""Ansible answers both kinds of sudo, over SSH and locally. `make test-resolute` has the real sudo-rs."""
+"""Ansible answers both kinds of sudo, over SSH and locally. `make test-servers` has the real sudo-rs."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

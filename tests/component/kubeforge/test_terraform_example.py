@@ -19,7 +19,9 @@ _ROOT = Path(__file__).parents[3]
 TOFU = shutil.which("tofu", path=f"{os.environ['PATH']}:{_ROOT / '.cache/opentofu/bin'}")
 pytestmark = [
     pytest.mark.tier3,
-    pytest.mark.skipif(not (TOFU and sshd.program()), reason="needs tofu and sshd: make test-terraform"),
+    pytest.mark.skipif(
+        not (TOFU and sshd.program()), reason="needs tofu and sshd: make test-component TIER=3"
+    ),
 ]
 
 

@@ -16,8 +16,6 @@ from kubeforge.objects import manifests
 from tests.convergence import pairwise
 from tests.convergence.cloud import examples
 
-pytestmark = pytest.mark.tier1
-
 
 def schema_paths(prefix: str, kind: msgspec.inspect.Type) -> Iterator[str]:
     if isinstance(kind, msgspec.inspect.VarTupleType):

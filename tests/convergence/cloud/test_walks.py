@@ -128,6 +128,7 @@ def test_changed_cluster_equals_a_new_one_and_down_leaves_nothing(
 
 
 @pytest.mark.parametrize(("cloud", "walk"), walk_parameters(changes=False))
+@pytest.mark.long
 def test_new_cluster_refuses_forbidden_changes_and_down_leaves_nothing(
     account: Account, walk: examples.Walk, tmp_path: Path
 ) -> None:

@@ -29,7 +29,13 @@ def pytest_collection_modifyitems(items):
     items[:] = sorted(filter(applies, items), key=position)
 
 
-@pytest.fixture(scope="session", params=_INVENTORIES.values(), ids=_INVENTORIES.keys())
+@pytest.fixture(
+    scope="session",
+    params=[
+        pytest.param(_INVENTORIES["single"], id="single"),
+        pytest.param(_INVENTORIES["ha"], id="ha", marks=pytest.mark.long),
+    ],
+)
 def aged(request, tmp_path_factory):
     """A cluster, and the checksum of its volume. Its CAs expire soon if a test waits for that."""
     inventory = copy_inventory(request.param, name="e2e-years", network="10.83.17.0/24")

@@ -7,6 +7,8 @@ from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 from tests.parity import differences, outcomes
 from tests.parity.controllers import accepted, runner, scenarios, shrinking, states
 from tests.parity.controllers.steps import STEPS, Action, Sequence
@@ -24,6 +26,7 @@ _ATTEMPTS = 4
 _SHRUNK = 3
 
 
+@pytest.mark.long
 def test_controller_sequences_match_upstream(upstream, ours, tmp_path):
     """``PARITY_SEQUENCES="job-17 node-3"`` selects sequences by name."""
     names = os.environ.get("PARITY_SEQUENCES", "").split() or scenarios.sequence_names(range(10))

@@ -5,6 +5,8 @@ import zlib
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from tests.parity import differences, outcomes
 from tests.parity.kubelet import (
     accepted,
@@ -90,6 +92,7 @@ def assert_same(upstream: harness.Outcomes, ours: harness.Outcomes) -> None:
     print(f"{len(ours)} scenarios. Values with an accepted difference: {dict(explained)}")
 
 
+@pytest.mark.long
 def test_kubelet_scenarios_match_upstream(upstream, ours, tmp_path):
     minor_version = int(releases.upstream_version().split(".")[1])
     runnable = [scenario for scenario in ALL.values() if minor_version in scenario.versions]

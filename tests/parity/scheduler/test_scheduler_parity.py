@@ -111,6 +111,7 @@ def _shrink_sequence(
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.long
 def test_scheduler_sequences_match_upstream(upstream, ours, tmp_path, seed):
     batch = sequences.generate_batch(seed, size=63)
     expected = runner.run(upstream, batch, tmp_path / "upstream")

@@ -164,6 +164,7 @@ def test_damaged_tree_is_replaced(cluster, servers):
     assert "conntrack v" in servers.shell("w1", "/opt/kubeforge/bin/conntrack --version")
 
 
+@pytest.mark.long
 def test_debian_machine_switches_to_the_bundled_packages(cluster, servers):
     set_software(cluster, system_packages="bundled")
     busy.run_without_disruption(cluster, "up")
@@ -171,6 +172,7 @@ def test_debian_machine_switches_to_the_bundled_packages(cluster, servers):
     assert_converged(cluster)
 
 
+@pytest.mark.long
 def test_status_reports_a_newer_build_and_up_rolls_it_out(cluster, servers):
     state = states.ClusterState(cluster.state)
     (newest,) = base_tree.read_locks(state).values()
@@ -189,6 +191,7 @@ def test_status_reports_a_newer_build_and_up_rolls_it_out(cluster, servers):
     assert "newer build" not in cluster.kubeforge("status").stdout
 
 
+@pytest.mark.long
 def test_debian_machine_switches_back(cluster, servers):
     set_software(cluster, system_packages="auto")
     busy.run_without_disruption(cluster, "up")
@@ -198,6 +201,7 @@ def test_debian_machine_switches_back(cluster, servers):
     assert_converged(cluster)
 
 
+@pytest.mark.long
 def test_upgrade_and_rollback(cluster, servers, tmp_path):
     """No earlier release runs on these machines, so the next one is a changed copy of this checkout."""
     for name in ("kubeforge", "control_plane", "playbooks", "roles", "templates", "requirements", "scripts"):

@@ -13,7 +13,6 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
 import yaml
 
 from kubeforge import __version__
@@ -33,7 +32,6 @@ from tests.e2e.cluster import (
 )
 from tests.support import registry, releases
 
-pytestmark = pytest.mark.tier3
 NAME, NEXT_VERSION = "e2e-air-gap", f"{__version__.rpartition('.')[0]}.99"
 _STRIP = "rm -rf /usr/bin/python3* /usr/lib/python3*"
 

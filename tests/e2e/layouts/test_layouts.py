@@ -12,10 +12,16 @@ from tests.e2e.cluster import Cluster, apply_e2e_overrides
 from tests.support import layouts
 
 _WITH_REMOVAL = "vip-without-load-balancer"
+#: `test-distributions` runs the first, and `test-single-node` installs the second.
+_REPEATED = ("load-balancers", "single-node-sqlite")
 _ALLOW_ONE_SESSION = "sed -i '1i MaxSessions 1' /etc/ssh/sshd_config; systemctl try-restart ssh"
 
 
-@pytest.fixture(params=layouts.LAYOUTS)
+@pytest.fixture(
+    params=[
+        pytest.param(name, marks=pytest.mark.long if name in _REPEATED else ()) for name in layouts.LAYOUTS
+    ]
+)
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     layout = layouts.LAYOUTS[request.param]
     inventory = layout.inventory("e2e-layout")

@@ -27,7 +27,6 @@ from tests.e2e.cluster import (
     web_deployment,
 )
 
-pytestmark = pytest.mark.tier1
 _NAME = "e2e-smoke"
 
 

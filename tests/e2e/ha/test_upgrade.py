@@ -65,7 +65,14 @@ def is_repeated(item: pytest.Function) -> bool:
     return item.callspec.params["commit"] not in _ONLY_FROM.get(item.originalname, RELEASED)
 
 
-@pytest.fixture(scope="module", params=[pytest.param(NEWEST, marks=pytest.mark.tier2), *RELEASED[:-1]])
+@pytest.fixture(
+    scope="module",
+    params=[
+        NEWEST,
+        *(pytest.param(commit, marks=[pytest.mark.tier3, pytest.mark.long]) for commit in RELEASED[:-2]),
+        pytest.param(RELEASED[-2], marks=pytest.mark.tier3),
+    ],
+)
 def commit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
