@@ -65,7 +65,7 @@ _START_AFTER = 4.0
 
 def start_pods(machine: model.Machine, known_hosts: Path, image: str, count: int, start_at: float) -> float:
     """Return the seconds that it takes to start `count` pods on one machine."""
-    command = f"/opt/kubeforge/venv/bin/python3 - {count} {image} {start_at}"
+    command = t"/opt/kubeforge/venv/bin/python3 - {count} {image} {start_at}"
     with ssh.connect(machine, known_hosts) as client:
         output = ssh.run(client, command, stdin=_PROBE, timeout=600)
     if output.code:

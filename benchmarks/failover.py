@@ -37,9 +37,9 @@ from kubeforge.state import local as state
 NAMESPACE = "bench-failover"
 LEASES = ("kube-controller-manager", "kube-scheduler")
 _ETCDCTL = (
-    "ETCDCTL_API=3 etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt "
-    "--cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt "
-    "--key=/etc/kubernetes/pki/etcd/healthcheck-client.key endpoint status -w fields"
+    t"ETCDCTL_API=3 etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt "
+    t"--cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt "
+    t"--key=/etc/kubernetes/pki/etcd/healthcheck-client.key endpoint status -w fields"
 )
 
 

@@ -106,7 +106,7 @@ def measure_service_usage(
 ) -> dict[str, list[float]]:
     """Return service -> [processes, percent of a core, RSS MiB, PSS MiB]; "" has the total."""
     with ssh.connect(machine, known_hosts) as client:
-        output = ssh.run(client, f"python3 - {','.join(UNITS)} {seconds}", stdin=_PROBE, timeout=seconds + 60)
+        output = ssh.run(client, t"python3 - {','.join(UNITS)} {seconds}", stdin=_PROBE, timeout=seconds + 60)
     if output.code:
         raise SystemExit(f"{machine.name}: {output.stderr.strip()}")
     usage: dict[str, list[float]] = json.loads(output.stdout)

@@ -3,9 +3,9 @@
 import base64
 import posixpath
 import re
-import shlex
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from string.templatelib import Template
 from typing import Any
 
 import msgspec
@@ -17,30 +17,12 @@ from kubeforge.inventory import model
 from kubeforge.remote_state import machines as remote
 from kubeforge.ssh import client as ssh
 
-type Shell = Callable[[str], str]
+type Shell = Callable[[Template], str]
 MANIFESTS = "/etc/kubernetes/manifests"
 ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
 ETCD_DATA = "/var/lib/etcd"
 UNITS = "/etc/systemd/system"
 RENEWAL_TIMER = "k8s-certs-renew.timer"
-_ETCD_DIRECTORY_SCRIPT = """
-[ "$(readlink -f {actual})" = "$(readlink -f {usual})" ] && exit
-if [ -L {usual} ] || mountpoint -q {usual} || [ -n "$(ls -A {usual} 2>/dev/null)" ]; then echo occupied
-else echo free; fi
-"""
-_UNIT_SCRIPT = """
-pid=$(systemctl show --property=MainPID --value {name})
-[ "$(cat /proc/$pid/comm 2>/dev/null)" = {name} ] || exit 0
-base64 -w0 /proc/$pid/cmdline; echo
-base64 -w0 /proc/$pid/environ; echo
-/proc/$pid/exe --version | head -n 1
-"""
-_READ_FILES_SCRIPT = """
-for file in {paths}; do
-  [ -f "$file" ] && [ "$(stat -Lc %s "$file")" -lt 4194304 ] && echo "$(base64 -w0 "$file") $file"
-done
-true
-"""
 _MAX_FILES = 200
 _REFERENCE_KEYS = frozenset(
     {"path", "kubeConfigFile", "certificate-authority", "client-certificate", "client-key", "tokenFile"}
@@ -82,6 +64,33 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
     has_kubelet_ip_filter: bool = False
 
 
+def _read_files_script(paths: Sequence[Template | str]) -> Template:
+    return t"""
+for file in {paths}; do
+  [ -f "$file" ] && [ "$(stat -Lc %s "$file")" -lt 4194304 ] && echo "$(base64 -w0 "$file") $file"
+done
+true
+"""
+
+
+def _unit_script(name: str) -> Template:
+    return t"""
+pid=$(systemctl show --property=MainPID --value {name})
+[ "$(cat /proc/$pid/comm 2>/dev/null)" = {name} ] || exit 0
+base64 -w0 /proc/$pid/cmdline; echo
+base64 -w0 /proc/$pid/environ; echo
+/proc/$pid/exe --version | head -n 1
+"""
+
+
+def _etcd_directory_script(actual: str, usual: str) -> Template:
+    return t"""
+[ "$(readlink -f {actual})" = "$(readlink -f {usual})" ] && exit
+if [ -L {usual} ] || mountpoint -q {usual} || [ -n "$(ls -A {usual} 2>/dev/null)" ]; then echo occupied
+else echo free; fi
+"""
+
+
 def survey_machine(machine: model.Machine, known_hosts: Path) -> Survey:
     """Read one machine over SSH.
 
@@ -104,7 +113,7 @@ def read(machine: model.Machine, shell: Shell) -> Survey:
 
 
 def _read_survey(machine: model.Machine, shell: Shell) -> Survey:
-    files = _read_files(shell, [f"{MANIFESTS}/*", ADMIN_KUBECONFIG])
+    files = _read_files(shell, [t"{MANIFESTS}/*", ADMIN_KUBECONFIG])
     kubeconfig, programs = files.pop(ADMIN_KUBECONFIG, b""), {}
     for name in ("etcd", *upstream.CONTROL_PLANE):
         if manifest := files.pop(f"{MANIFESTS}/{name}.yaml", None):
@@ -114,13 +123,13 @@ def _read_survey(machine: model.Machine, shell: Shell) -> Survey:
                 problem = f"{machine.name}: {MANIFESTS}/{name}.yaml is not a valid pod"
                 raise errors.MachineError([problem], hint="repair the cluster first") from error
     for name in ("etcd", "kubelet"):
-        output = "" if name in programs else shell(_UNIT_SCRIPT.format(name=name))
+        output = "" if name in programs else shell(_unit_script(name))
         # A shell script that starts etcd in Docker has the process name etcd too.
         if output and (name != "etcd" or "\netcd Version" in output):
             programs[name] = _read_systemd_unit(shell, output)
-    units = _read_files(shell, [f"{UNITS}/kubelet.service", f"{UNITS}/*.wants/{RENEWAL_TIMER}"])
+    units = _read_files(shell, [f"{UNITS}/kubelet.service", t"{UNITS}/*.wants/{RENEWAL_TIMER}"])
     directory = programs["etcd"].flag_value("data-dir").rstrip("/") if "etcd" in programs else ETCD_DATA
-    script = _ETCD_DIRECTORY_SCRIPT.format(actual=shlex.quote(directory), usual=shlex.quote(ETCD_DATA))
+    script = _etcd_directory_script(directory, ETCD_DATA)
     default_path = shell(script).strip() if directory != ETCD_DATA else ""
     return Survey(
         machine=machine,
@@ -244,7 +253,7 @@ def _read_systemd_unit(shell: Shell, output: str) -> Program:
     }
     files = _read_referenced_files(shell, file_flags, str)
     files |= _read_files(
-        shell, [f"{shlex.quote(directory)}/*.conf" for directory in flags.get("config-dir", ()) if directory]
+        shell, [t"{directory}/*.conf" for directory in flags.get("config-dir", ()) if directory]
     )
     return Program(version=_parse_version(" ".join(lines[2:])), flags=flags, files=files)
 
@@ -262,7 +271,7 @@ def _read_referenced_files(
     while pending_paths:
         if len(files) + len(pending_paths) > _MAX_FILES:
             raise ValueError(f"one of them refers to more than {_MAX_FILES} files")
-        contents = _read_files(shell, [shlex.quote(host_path_of(path)) for path in sorted(pending_paths)])
+        contents = _read_files(shell, [host_path_of(path) for path in sorted(pending_paths)])
         new_files = {
             path: contents[host_path_of(path)] for path in pending_paths if host_path_of(path) in contents
         }
@@ -273,8 +282,7 @@ def _read_referenced_files(
     return files
 
 
-def _read_files(shell: Shell, patterns: Iterable[str]) -> dict[str, bytes]:
-    lines = (
-        shell(_READ_FILES_SCRIPT.format(paths=paths)).splitlines() if (paths := " ".join(patterns)) else []
-    )
+def _read_files(shell: Shell, paths: Sequence[Template | str]) -> dict[str, bytes]:
+    """Read the files that exist. Only a Template can have wildcards."""
+    lines = shell(_read_files_script(paths)).splitlines() if paths else []
     return {path: base64.b64decode(text) for text, _, path in (line.partition(" ") for line in lines)}

@@ -23,7 +23,7 @@ DAMAGE_PATTERN = (
 HARMLESS_PATTERN = r'^\{"level":"(debug|info|warn)"|/registry/'
 """Lines that prove no damage: etcd has continued, or it quotes a key, which any user can choose."""
 # A linearizable read proves quorum. `endpoint health` does not: etcd 3.5 also fails it for any alarm.
-SCRIPT = f"""
+SCRIPT = t"""
 ctl() {{
   ETCDCTL_API=3 etcdctl --command-timeout=3s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt \\
     --cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key "$@" 2>/dev/null
@@ -35,7 +35,7 @@ if ctl get health >/dev/null || ctl get health >/dev/null; then
   echo "etcd-members=$(ctl member list | wc -l)"
   ctl alarm list | sed -n 's/.*alarm:/etcd-alarm=/p'
 elif journalctl -q -ocat --since=-30s _SYSTEMD_UNIT=etcd.service |
-  grep -avE '{HARMLESS_PATTERN}' | grep -qE '{DAMAGE_PATTERN}'; then
+  grep -avE {HARMLESS_PATTERN} | grep -qE {DAMAGE_PATTERN}; then
   echo etcd-damaged=yes
 fi
 true

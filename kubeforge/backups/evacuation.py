@@ -7,7 +7,6 @@ Only shell commands run on the machines, so this works with any release.
 """
 
 import hashlib
-import shlex
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
@@ -20,9 +19,9 @@ from control_plane.lib.s3 import bucket
 from kubeforge import errors, fan_out
 from kubeforge.backups import locations
 from kubeforge.config import backups
-from kubeforge.inventory import applied, connection, model
+from kubeforge.inventory import applied, model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 from kubeforge.state import local as states
 
 
@@ -111,7 +110,7 @@ def _list_backups(
     with ssh.connect(machine, state.known_hosts) as client:
         listings: Mapping[str, list[str]] = {
             directory: ssh.run_as_root(
-                client, machine, f"[ ! -e {shlex.quote(directory)} ] || ls -A {shlex.quote(directory)}"
+                client, machine, t"[ ! -e {directory} ] || ls -A {directory}"
             ).splitlines()
             for directory in sorted(directories)
         }
@@ -177,26 +176,26 @@ def _upload(
 ) -> None:
     with file.open("rb") as source:
         digest = hashlib.file_digest(source, "sha256").hexdigest()
-    directory, name = shlex.quote(str(backup.path.parent)), backup.path.name
-    partial = shlex.quote(f"{retention.partial_prefix(cluster)}copy")
-    marker = shlex.quote(retention.marker_name(name, history.History(backup.history)))
-    script = f"""set -e
+    directory, name = backup.path.parent, backup.path.name
+    partial = f"{retention.partial_prefix(cluster)}copy"
+    marker = retention.marker_name(name, history.History(backup.history))
+    script = t"""set -e
 umask 077
 mkdir -p {directory} && cd {directory} && rm -rf {partial} && mkdir {partial}
-trap "rm -rf {partial}" EXIT
+trap {shell.render(t"rm -rf {partial}")} EXIT
 cat >{partial}/file
 sync {partial}/file
 echo {digest} {partial}/file | sha256sum -c --quiet >&2
-{f"touch {marker}" if backup.history else ""}
-mv {partial}/file {shlex.quote(name)}
+{t"touch {marker}" if backup.history else t""}
+mv {partial}/file {name}
 sync ."""
     with ssh.connect(machine, state.known_hosts) as client, file.open("rb") as source:
-        usage = f"mkdir -p -m 700 {directory} && stat -f -c '%S %b %a' {directory}"
+        usage = t"mkdir -p -m 700 {directory} && stat -f -c '%S %b %a' {directory}"
         block, total, free = map(int, ssh.run_as_root(client, machine, usage).split())
         # The machine's own next backup needs space for a snapshot and its archive.
         if block * free - space.reserve(block * total) < 3 * file.stat().st_size:
             raise ssh.Unreachable(machine.name, f"{backup.path.parent} lacks free space", "free some space")
-        command, password = connection.wrap_as_root(machine, connection.shell_command(script))
+        command, password = shell.wrap_as_root(machine, shell.with_path(script))
         remote = framing.Command(client, command, locations.TIMEOUT)
         remote.send(password)
         while chunk := source.read(1 << 20):

@@ -1,7 +1,6 @@
 """Proves that the keys which a command keeps decrypt a snapshot, before it deletes the others."""
 
 import contextlib
-import shlex
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -29,7 +28,7 @@ def collect_keys(inventory: model.Inventory, state: states.ClusterState) -> byte
     if path := custom_configuration_path(inventory):
         for machine in inventory.control_plane:
             with contextlib.suppress(ssh.Unreachable), ssh.connect(machine, state.known_hosts) as client:
-                contents.append(ssh.run_as_root(client, machine, f"cat -- {shlex.quote(path)}").encode())
+                contents.append(ssh.run_as_root(client, machine, t"cat -- {path}").encode())
     return encryption_keys.merge([*contents, encryption_keys.read_retired(state)])
 
 
@@ -43,7 +42,7 @@ def snapshot_version(inventory: model.Inventory, state: states.ClusterState, mac
 
     Raises: errors.MachineError.
     """
-    command = f"stat -c '%i %y' -- {shlex.quote(final_snapshot_path(inventory))} 2>/dev/null || true"
+    command = t"stat -c '%i %y' -- {final_snapshot_path(inventory)} 2>/dev/null || true"
     try:
         with ssh.connect(machine, state.known_hosts) as client:
             return ssh.run_as_root(client, machine, command)

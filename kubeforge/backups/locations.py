@@ -3,7 +3,6 @@
 import bisect
 import contextlib
 import datetime
-import shlex
 import shutil
 import tempfile
 from collections.abc import Collection, Iterator, Mapping
@@ -19,11 +18,11 @@ from control_plane.lib.s3 import bucket, credentials, signature
 from kubeforge import errors
 from kubeforge.backups import restore_preparation
 from kubeforge.config import backups
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.paths import expand_home
 from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 from kubeforge.state import local as states
 
 TIMEOUT = 60.0
@@ -194,11 +193,9 @@ def _list_machine_backups(
     """Return the backup files on each control-plane machine, and the errors of unreachable ones."""
     by_machine: dict[str, list[str]] = {}
     problems = []
-    directory = shlex.quote(inventory.settings.backup.machine_target)
+    script = shell.render(t"ls {inventory.settings.backup.machine_target} 2>/dev/null || true")
     for machine in provisioning.with_connections(inventory, state).control_plane:
-        command, password = connection.wrap_as_root(
-            machine, f"sh -c {shlex.quote(f'ls {directory} 2>/dev/null || true')}"
-        )
+        command, password = shell.wrap_as_root(machine, ["sh", "-c", script])
         try:
             with ssh.connect(machine, state.known_hosts) as client:
                 by_machine[machine.name] = ssh.run(client, command, password).stdout.splitlines()
@@ -243,7 +240,7 @@ def download(
     Raises: contents.InvalidBackup.
     """
     name = machine.name
-    command, password = connection.wrap_as_root(machine, f"cat -- {shlex.quote(path)}")
+    command, password = shell.wrap_as_root(machine, ["cat", "--", path])
     with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.parent) as directory:
         temp_path = Path(directory, "part")
         try:

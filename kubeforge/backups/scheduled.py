@@ -7,7 +7,6 @@ shows whether one is due, whichever run was interrupted.
 
 import datetime
 import hashlib
-import shlex
 from collections.abc import Callable, Collection, Sequence
 
 import msgspec
@@ -21,6 +20,7 @@ from kubeforge.config import backups
 from kubeforge.converge import backups as variables
 from kubeforge.inventory import members, model
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
 
@@ -59,10 +59,10 @@ def read_views(
             "state-directory": STATE_DIRECTORY,
         }
         script = (
-            f"if grep -qs {STATE_DIRECTORY} /etc/systemd/system/{_UNIT}; "
-            "then exec /opt/kubeforge/venv/bin/cluster-backup --list "
-            f"{shlex.join(f'--{flag}={value}' for flag, value in flags.items())}; fi; "
-            f"ls {shlex.quote(target)} 2>/dev/null || true"
+            t"if grep -qs {STATE_DIRECTORY} /etc/systemd/system/{_UNIT}; "
+            t"then exec /opt/kubeforge/venv/bin/cluster-backup --list "
+            t"{[f'--{flag}={value}' for flag, value in flags.items()]}; fi; "
+            t"ls {target} 2>/dev/null || true"
         )
         try:
             output = _run(machine, state, script)
@@ -82,7 +82,7 @@ def read_views(
 def _run(
     machine: model.Machine,
     state: states.ClusterState,
-    script: str,
+    script: shell.Script,
     seconds: float = ssh.SCRIPT_TIMEOUT_SECONDS,
 ) -> str:
     with ssh.connect(machine, state.known_hosts) as client:
@@ -144,12 +144,12 @@ def take_due_backups(
 
     def take(machine: model.Machine) -> None:
         script = (
-            f"mkdir -p -m 700 {STATE_DIRECTORY} && cd {STATE_DIRECTORY} && echo {setup} >{listing.SETUP_FILE}"
+            t"mkdir -p -m 700 {STATE_DIRECTORY} && cd {STATE_DIRECTORY} && echo {setup} >{listing.SETUP_FILE}"
         )
         if not is_bucket or machine is due[0]:
             progress(machine.name, f"backing up to {settings.machine_target}")
             # The next listing says why a run has failed.
-            script += f" && touch {listing.REQUEST_FILE} && {{ systemctl start {_UNIT} || true; }}"
+            script += t" && touch {listing.REQUEST_FILE} && {{ systemctl start {_UNIT} || true; }}"
         _run(machine, state, script, RUN_TIME.total_seconds())
 
     machines = [

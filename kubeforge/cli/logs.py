@@ -1,7 +1,6 @@
 """`kubeforge logs`: shows systemd journals from all machines."""
 
 import os
-import shlex
 import sys
 import threading
 from typing import Annotated
@@ -11,11 +10,11 @@ import typer
 from kubeforge import errors, fan_out, terminal
 from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
 from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 
 UNITS = (
     *(
@@ -94,7 +93,7 @@ def logs(
         line_prefix = f"{host.name:<{width}} | "
         if sys.stdout.isatty():
             line_prefix = f"\033[{_COLOURS[host_index % len(_COLOURS)]}m{line_prefix}\033[0m"
-        line, password = connection.wrap_as_root(host, shlex.join(command))
+        line, password = shell.wrap_as_root(host, command)
         with ssh.connect(host, state.known_hosts) as client:
             remote_command = framing.Command(client, line, None)
             remote_command.send(password, last=True)

@@ -5,7 +5,6 @@ peers. It stops the other services of moved machines, so that the rollout config
 once. The members stay marked as moving until `finish_moves`, so the next run finishes an interrupted one.
 """
 
-import shlex
 from collections.abc import Sequence
 
 import msgspec
@@ -119,9 +118,9 @@ def _stop_services(context: Context, inventory: model.Inventory, machine: model.
     context.reporter.step(machine.name, "stopping the services that use the previous addresses")
     units = [unit for unit in features.units_on(inventory, machine) if not unit.startswith(_KEEP_RUNNING)]
     script = (
-        f"set --; for unit in {shlex.join(units)}; do "
-        'systemctl cat "$unit" >/dev/null 2>&1 && set -- "$@" "$unit"; done; '
-        '[ $# = 0 ] || systemctl stop "$@"'
+        t"set --; for unit in {units}; do "
+        t'systemctl cat "$unit" >/dev/null 2>&1 && set -- "$@" "$unit"; done; '
+        t'[ $# = 0 ] || systemctl stop "$@"'
     )
     try:
         with ssh.connect(machine, context.state.known_hosts) as client:

@@ -5,7 +5,6 @@ meanwhile, because machines boot in any order.
 """
 
 import functools
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 
 from kubeforge import api_session, errors, fan_out, waiting
@@ -14,22 +13,27 @@ from kubeforge.inventory import model
 from kubeforge.objects import builtin_objects
 from kubeforge.rollout import rollout
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 type Progress = Callable[[str, str], None]
 NODES_DEADLINE = 180.0
-_STOP_PODS = "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.kubelet.stop_pods"
+_STOP_PODS = t"/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.kubelet.stop_pods"
 _STOP_SECONDS = 1500.0
 """Enough for two rounds of containers with the longest grace period."""
 
 
-def _controller_units(inventory: model.Inventory) -> str:
-    cloud = " cloud-controller-manager" if inventory.cloud_provider else ""
-    return f"kube-controller-manager kube-scheduler{cloud}"
+def _controller_units(inventory: model.Inventory) -> list[str]:
+    cloud = ["cloud-controller-manager"] if inventory.cloud_provider else []
+    return ["kube-controller-manager", "kube-scheduler", *cloud]
 
 
 def _run_on_machines(
-    state: states.ClusterState, machines: Sequence[model.Machine], step: str, script: str, progress: Progress
+    state: states.ClusterState,
+    machines: Sequence[model.Machine],
+    step: str,
+    script: shell.Script,
+    progress: Progress,
 ) -> list[str]:
     """Run a script on all machines at once, and return an error for each one on which it failed."""
 
@@ -54,23 +58,23 @@ def stop(
     """
     endpoint = inventory.settings.container_runtime.endpoint or runtimes.CONTAINERD
     # A runtime that is already down has no pods to stop.
-    pods = f"[ ! -S {shlex.quote(endpoint.removeprefix('unix://'))} ] || {_STOP_PODS} {shlex.quote(endpoint)}"
+    pods = t"[ ! -S {endpoint.removeprefix('unix://')} ] || {_STOP_PODS} {endpoint}"
     skipped_machines: list[str] = []
     for machines, step, script in (
-        (inventory.machines, "checking the connection", "true"),
+        (inventory.machines, "checking the connection", t"true"),
         (
             inventory.control_plane,
             "stopping the controllers",
-            f"systemctl disable --now {_controller_units(inventory)}",
+            t"systemctl disable --now {_controller_units(inventory)}",
         ),
-        (inventory.cluster, "stopping the pods", f"systemctl stop kubelet && {{ {pods}; }}"),
-        (inventory.control_plane, "stopping the API server", "systemctl stop kube-apiserver"),
-        (inventory.etcd, "stopping etcd", "systemctl stop etcd"),
+        (inventory.cluster, "stopping the pods", t"systemctl stop kubelet && {{ {pods}; }}"),
+        (inventory.control_plane, "stopping the API server", t"systemctl stop kube-apiserver"),
+        (inventory.etcd, "stopping etcd", t"systemctl stop etcd"),
         # The sync of uutils flushes nothing if one of its paths is missing, such as a link's target.
         (
             inventory.machines,
             "flushing the disks",
-            'for path in /var/lib/*; do sync --file-system "$path"; done 2>/dev/null; true',
+            t'for path in /var/lib/*; do sync --file-system "$path"; done 2>/dev/null; true',
         ),
     ):
         skipped_machines += _run_on_machines(state, machines, step, script, progress)
@@ -99,9 +103,9 @@ def start(
             raise errors.MachineError(skipped_machines, hint=hint)
 
     skip_or_raise(
-        _run_on_machines(state, inventory.etcd, "starting etcd", "systemctl start --no-block etcd", progress)
+        _run_on_machines(state, inventory.etcd, "starting etcd", t"systemctl start --no-block etcd", progress)
     )
-    script = "systemctl start --no-block kube-apiserver"
+    script = t"systemctl start --no-block kube-apiserver"
     skip_or_raise(
         _run_on_machines(state, inventory.control_plane, "starting the API server", script, progress)
     )
@@ -110,10 +114,10 @@ def start(
     # Nodes still show the status from before the shutdown. A kubelet that starts reports a new one.
     stale_heartbeats = rollout.read_health(state).heartbeats
     waiting.sleep_sync(1.0)  # Heartbeats have whole seconds, and a kubelet can restart within one.
-    script = "systemctl restart --no-block kubelet"
+    script = t"systemctl restart --no-block kubelet"
     skip_or_raise(_run_on_machines(state, inventory.cluster, "starting the kubelet", script, progress))
     skip_or_raise(_wait_for_nodes(inventory, state, stale_heartbeats, progress))
-    script = f"systemctl enable --now {_controller_units(inventory)}"
+    script = t"systemctl enable --now {_controller_units(inventory)}"
     skip_or_raise(
         _run_on_machines(state, inventory.control_plane, "starting the controllers", script, progress)
     )

@@ -3,7 +3,6 @@
 `roles/base/files/firewall.py` applies the rules.
 """
 
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -162,9 +161,9 @@ def _ask_program(
     # The program goes through standard input, because sudo logs command lines.
     loader = "import json, sys; exec(json.loads(sys.stdin.readline()))"
     script = (
-        "if python3 -IS -c 'import sys; sys.exit(sys.version_info < (3, 10))' 2>/dev/null; "
-        f"then python3 -IS -c {shlex.quote(loader)} - {action}; "
-        f"else echo {shlex.quote(_NO_PYTHON)}; fi"
+        t"if python3 -IS -c 'import sys; sys.exit(sys.version_info < (3, 10))' 2>/dev/null; "
+        t"then python3 -IS -c {loader} - {action}; "
+        t"else echo {_NO_PYTHON}; fi"
     )
     stdin = b"\n".join(map(msgspec.json.encode, (source, configuration))).decode()
     with ssh.connect(machine, state.known_hosts) as client:

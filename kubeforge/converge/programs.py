@@ -1,7 +1,6 @@
 """Runs the collection's programs on a machine without Ansible."""
 
 import contextlib
-import shlex
 import signal
 import threading
 from collections.abc import Iterable, Iterator, Sequence
@@ -9,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge import resources
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing, sessions
+from kubeforge.ssh import framing, sessions, shell
 
 SERVICES_ROOT, OMITTED_ON_WORKERS = "/opt/kubeforge", ("numpy",)
 type _Key = tuple[str, Path]
@@ -145,8 +144,8 @@ def start(
 
 @contextlib.contextmanager
 def _new_process(machine: model.Machine, known_hosts: Path, timeout: float) -> Iterator[Process]:
-    arguments = f"-I -c {shlex.quote(resources.collection_module('protocol').START)}"
-    command_line, password = connection.python_as_root(machine, arguments)
+    arguments = ["-I", "-c", resources.collection_module("protocol").START]
+    command_line, password = shell.python_as_root(machine, arguments)
     with ssh.connect(machine, known_hosts) as client:
         command = framing.Command(client, command_line, timeout)
         command.send(password)

@@ -1,7 +1,6 @@
 """Reads which volumes and snapshots the API has, and which directories are on the machines' disks."""
 
 import re
-import shlex
 from collections.abc import Collection, Sequence
 
 import msgspec
@@ -80,7 +79,7 @@ def read_directories(
     inventory: model.Inventory, state: states.ClusterState, machines: Sequence[model.Machine]
 ) -> dict[str, list[str]]:
     """Return the directories of volumes, snapshots and replaced files on the machines that can be reached."""
-    script = f"ls {shlex.quote(inventory.settings.node_storage.path)} 2>/dev/null || true"
+    script = t"ls {inventory.settings.node_storage.path} 2>/dev/null || true"
 
     def read(machine: model.Machine) -> list[str]:
         with ssh.connect(machine, state.known_hosts) as client:

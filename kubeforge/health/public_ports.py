@@ -1,7 +1,6 @@
 """Tests the API's and the gateway's ports from the admin host, and names the firewall that closes them."""
 
 import re
-import shlex
 import socket
 from collections.abc import Mapping, Sequence
 
@@ -113,7 +112,7 @@ def explain_unreachable_api(inventory: model.Inventory, state: states.ClusterSta
     def explain(machine: model.Machine) -> list[str] | None:
         try:
             with ssh.connect(machine, state.known_hosts) as client:
-                output = ssh.run_as_root(client, machine, f"python3 -IS -c {shlex.quote(code)} connect")
+                output = ssh.run_as_root(client, machine, t"python3 -IS -c {code} connect")
         except ssh.Unreachable:
             return None
         if output.split()[-1:] != ["open"]:

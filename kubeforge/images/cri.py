@@ -1,7 +1,5 @@
 """Lists the images of a container runtime that `ctr` cannot reach, such as CRI-O, through the CRI."""
 
-import shlex
-
 import msgspec
 import paramiko
 
@@ -70,7 +68,7 @@ def read_contents(client: paramiko.SSHClient, machine: model.Machine, endpoint: 
 
     Raises: ssh.Unreachable.
     """
-    script = shlex.join([PYTHON, "-I", "-c", _PROGRAM, endpoint])
+    script = [PYTHON, "-I", "-c", _PROGRAM, endpoint]
     try:
         output = b"".join(nodes.stream_script_output(client, machine, script))
         listing = msgspec.json.decode(output, type=_Listing)

@@ -2,20 +2,19 @@
 
 import contextlib
 import re
-import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 import paramiko
 
 from kubeforge import errors, fan_out
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.software.bundle import oci
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing, limits
+from kubeforge.ssh import framing, limits, shell
 from kubeforge.state import local as states
 
-CTR = "ctr --namespace k8s.io"
+CTR = t"ctr --namespace k8s.io"
 PINNED_LABEL = "io.cri-containerd.pinned"
 TIMEOUT_SECONDS = 900.0
 """Seconds that a node may be silent while it unpacks images."""
@@ -23,7 +22,7 @@ _TRANSFER_SECONDS = 12 * 3600.0
 _MAX_BLOB_BYTES = 1 << 38
 _SECTION_SEPARATOR = "--- kubeforge ---"
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
-_LIST_CONTENTS_SCRIPT = f"""set -e
+_LIST_CONTENTS_SCRIPT = t"""set -e
 if ! command -v ctr >/dev/null; then echo 'there is no ctr: images are for containerd alone' >&2; exit 1; fi
 uname -m
 # A containerd from its release archive is not on the PATH, where an older one may be.
@@ -31,7 +30,7 @@ program=/proc/$(systemctl show --property MainPID --value containerd 2>/dev/null
 [ -e "$program" ] || program=$(command -v containerd || true)
 grep -qs {PINNED_LABEL} "$program" && echo pins || echo pins not
 for what in 'images list' 'content list --quiet' 'containers list'; \
-do echo '{_SECTION_SEPARATOR}'; {CTR} $what; done
+do echo {_SECTION_SEPARATOR}; {CTR} $what; done
 """
 
 
@@ -111,7 +110,7 @@ def with_working_containerd(
     names = set[str]()
 
     def probe(client: paramiko.SSHClient, machine: model.Machine) -> None:
-        ssh.run_as_root(client, machine, f"timeout 30 sh -c {shlex.quote(_LIST_CONTENTS_SCRIPT)} >/dev/null")
+        ssh.run_as_root(client, machine, t"timeout 30 sh -c {shell.render(_LIST_CONTENTS_SCRIPT)} >/dev/null")
         names.add(machine.name)
 
     with contextlib.suppress(errors.MachineError):
@@ -141,7 +140,9 @@ def run_on_machines[Result](
     return {outcome.item.name: outcome.result() for outcome in outcomes}
 
 
-def stream_script_output(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Iterator[bytes]:
+def stream_script_output(
+    client: paramiko.SSHClient, machine: model.Machine, script: shell.Script
+) -> Iterator[bytes]:
     """Yield what a script prints as root.
 
     Raises: ssh.Unreachable with the last line of what went wrong.
@@ -150,7 +151,7 @@ def stream_script_output(client: paramiko.SSHClient, machine: model.Machine, scr
 
 
 def run_script_with_input(
-    client: paramiko.SSHClient, machine: model.Machine, script: str, chunks: Iterable[bytes]
+    client: paramiko.SSHClient, machine: model.Machine, script: shell.Script, chunks: Iterable[bytes]
 ) -> str:
     """Run a script as root with `chunks` as its input, and return its output.
 
@@ -173,11 +174,11 @@ def run_script_with_input(
 def _stream_root_script(
     client: paramiko.SSHClient,
     machine: model.Machine,
-    script: str,
+    script: shell.Script,
     send_input: Callable[[paramiko.Channel], None],
     max_bytes: float = _MAX_BLOB_BYTES,
 ) -> Iterator[bytes]:
-    command, password = connection.wrap_as_root(machine, connection.shell_command(script))
+    command, password = shell.wrap_as_root(machine, shell.with_path(script))
     try:
         remote_command = framing.Command(client, command, TIMEOUT_SECONDS)
         remote_command.limit(_TRANSFER_SECONDS, max_bytes)

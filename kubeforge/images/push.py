@@ -1,6 +1,5 @@
 """Loads images from archives into the nodes' containerd, sending only missing images and layers."""
 
-import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
@@ -11,6 +10,7 @@ from kubeforge import errors
 from kubeforge.images import archives, layout, nodes, references
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 type Progress = Callable[[str, str], None]
@@ -212,7 +212,7 @@ def _import_images(
             progress(machine.name, step)
 
     nodes.run_script_with_input(
-        client, machine, f"{nodes.CTR} images import -", stream_archive(upload, report_progress)
+        client, machine, t"{nodes.CTR} images import -", stream_archive(upload, report_progress)
     )
     progress(machine.name, f"imported {description}")
 
@@ -222,9 +222,8 @@ def _pin_images(client: paramiko.SSHClient, machine: model.Machine, names: Seque
 
     Source: containerd's pkg/cri/labels.
     """
-    script = "set -e\n" + "\n".join(
-        f"{nodes.CTR} images label {shlex.quote(name)} {nodes.PINNED_LABEL}=pinned"
-        for name in dict.fromkeys(names)
+    script = t"set -e\n" + shell.lines(
+        t"{nodes.CTR} images label {name} {nodes.PINNED_LABEL}=pinned" for name in dict.fromkeys(names)
     )
     b"".join(nodes.stream_script_output(client, machine, script))
 

@@ -4,7 +4,6 @@ import functools
 import hashlib
 import json
 import os
-import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -169,7 +168,7 @@ def _verify_blob(part: layout.Descriptor, chunks: Iterable[bytes]) -> Iterator[b
 
 
 def _fetch_blob(client: paramiko.SSHClient, machine: model.Machine, digest: str) -> Iterator[bytes]:
-    return nodes.stream_script_output(client, machine, f"{nodes.CTR} content get {shlex.quote(digest)}")
+    return nodes.stream_script_output(client, machine, t"{nodes.CTR} content get {digest}")
 
 
 def run(

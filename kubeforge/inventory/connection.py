@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kubeforge import resources
 from kubeforge.config import families
 from kubeforge.inventory import model, ssh_options
 
@@ -49,34 +48,6 @@ def password_environment(inventory: model.Inventory) -> dict[str, str]:
 
 def secret_env_name(machine: model.Machine, variable: str) -> str:
     return f"KUBEFORGE_{variable}_{machine.name}"
-
-
-_END_OF_PASSWORD = "kubeforge-end-of-password"
-# sudo reads the password only if it needs one. Otherwise the command would get it as input.
-_SKIP_PASSWORD = f'while read -r line; do [ "$line" = {_END_OF_PASSWORD} ] && exec "$@"; done; exit 1'
-
-
-def wrap_as_root(machine: model.Machine, command: str) -> tuple[str, str]:
-    """Return the command wrapped to run as root, and the text to send before its own input."""
-    if machine.ssh_user == "root":
-        return command, ""
-    password = machine.variables.get("ansible_become_password")
-    if password is None:
-        return f"sudo -n {command}", ""
-    wrapped_command = f"sudo -S -p '' sh -c {shlex.quote(_SKIP_PASSWORD)} sh {command}"
-    return wrapped_command, f"{password}\n{_END_OF_PASSWORD}\n"
-
-
-def shell_command(script: str) -> str:
-    """Return the command that runs a shell script with the machine's programs on the PATH."""
-    return f"sh -c {shlex.quote(resources.collection_module('protocol').with_path(script))}"
-
-
-def python_as_root(machine: model.Machine, arguments: str) -> tuple[str, str]:
-    """Like `wrap_as_root`, for the machine's Python. `arguments` are quoted for the shell."""
-    configured = machine.variables.get("ansible_python_interpreter")
-    script = resources.collection_module("protocol").python_script(arguments, configured)
-    return wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
 
 
 def ssh_arguments(machine: model.Machine) -> list[str]:

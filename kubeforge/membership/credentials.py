@@ -7,7 +7,6 @@ Each change is recorded in the state first, from which every `up` and `restore` 
 
 import base64
 import contextlib
-import shlex
 import time
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import PurePosixPath
@@ -143,7 +142,7 @@ def delete_revoked_kubelet_certificates(
             continue
         try:
             with ssh.connect(machine, state.known_hosts) as client:
-                ssh.run_as_root(client, machine, f"rm -f {shlex.quote(str(directory))}/kubelet-client-*.pem")
+                ssh.run_as_root(client, machine, t"rm -f {directory}/kubelet-client-*.pem")
         except ssh.Unreachable as error:
             raise errors.VerifyError(
                 f"the revoked certificate of {machine.name} cannot be replaced: {error}",

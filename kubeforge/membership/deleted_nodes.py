@@ -21,7 +21,7 @@ _READY_SECONDS = 60.0
 _POLL_SECONDS = 0.5
 #: A kubelet that is stopped or not installed is left to the roles.
 _RESTART = (
-    "if systemctl is-active -q kubelet; then systemctl restart --no-block kubelet && echo restarted; fi"
+    t"if systemctl is-active -q kubelet; then systemctl restart --no-block kubelet && echo restarted; fi"
 )
 
 

@@ -17,13 +17,13 @@ _TRIES = 3
 """Removing the leader starts an election, during which the request may get no response."""
 _PKI = "/etc/kubernetes/pki/etcd"
 _ETCDCTL = (
-    f"ETCDCTL_API=3 etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt "
-    f"--cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"
+    t"ETCDCTL_API=3 etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt "
+    t"--cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"
 )
 # The health check's exit code only shows that some member is unhealthy. The output shows which.
 _MEMBER_STATUS_COMMAND = (
-    f"{_ETCDCTL} member list -w json || exit; "
-    f"{_ETCDCTL} endpoint health --cluster -w json 2>/dev/null || true"
+    t"{_ETCDCTL} member list -w json || exit; "
+    t"{_ETCDCTL} endpoint health --cluster -w json 2>/dev/null || true"
 )
 
 
@@ -83,7 +83,7 @@ def remove(client: paramiko.SSHClient, machine: model.Machine, name: str) -> Non
         if not member:
             return
         try:
-            machines.as_root(client, machine, f"{_ETCDCTL} --command-timeout=20s member remove {member}")
+            machines.as_root(client, machine, t"{_ETCDCTL} --command-timeout=20s member remove {member}")
         except ssh.Unreachable as error:
             if not attempts_left:
                 raise errors.VerifyError(

@@ -1,6 +1,5 @@
 """Detects volumes that the cluster still expects on a machine after it was replaced, or after a restore."""
 
-import shlex
 from collections.abc import Collection, Iterator
 
 from kubeforge import fan_out
@@ -78,7 +77,7 @@ def _volume_names(
     inventory: model.Inventory, machine: model.Machine, state: states.ClusterState
 ) -> list[str] | None:
     """Return the names of the volumes on a machine's disk, or None if it is unreachable."""
-    script = f"ls {shlex.quote(inventory.settings.node_storage.path)} 2>/dev/null || true"
+    script = t"ls {inventory.settings.node_storage.path} 2>/dev/null || true"
     try:
         with ssh.connect(machine, state.known_hosts) as client:
             return machines.as_root(client, machine, script).splitlines()

@@ -8,10 +8,10 @@ machine ID, count for nothing, and SSH host keys are often shared by the machine
 import base64
 import ipaddress
 import re
-import shlex
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from string.templatelib import Template
 
 import msgspec
 from cryptography import x509
@@ -29,14 +29,6 @@ from kubeforge.state import revocations
 _MAX_CREDENTIALS = 8
 _MAX_LINE_BYTES = 64 << 10
 _KUBECONFIG_DATA = re.compile(rb"client-(?:certificate|key)-data\"?: *\"?([\w+/=]+)")
-_SCRIPT = """
-ip -o addr show | awk '{{sub("/.*", "", $4); printf "%s ", $4}}'; echo
-show() {{ cat "$@" 2>/dev/null | base64 -w0; echo; }}
-show {kubelet}
-show {directory}/kube-proxy.conf
-show {directory}/kube-network.conf
-show {directory}/pki/etcd/peer.crt {directory}/pki/etcd/peer.key
-"""
 DIRECTORY = "/etc/kubernetes"
 
 
@@ -47,6 +39,17 @@ class Proof(msgspec.Struct, frozen=True):
     addresses: tuple[str, ...] = ()
 
 
+def _proof_script(kubelet: str, directory: str) -> Template:
+    return t"""
+ip -o addr show | awk '{{sub("/.*", "", $4); printf "%s ", $4}}'; echo
+show() {{ cat "$@" 2>/dev/null | base64 -w0; echo; }}
+show {kubelet}
+show {directory}/kube-proxy.conf
+show {directory}/kube-network.conf
+show {directory}/pki/etcd/peer.crt {directory}/pki/etcd/peer.key
+"""
+
+
 def read_proof(
     inventory: model.Inventory,
     machine: model.Machine,
@@ -54,8 +57,7 @@ def read_proof(
     known_hosts: Path | None = None,
 ) -> Proof:
     """Raises: ssh.Unreachable."""
-    kubelet = shlex.quote(desired_certificates.kubelet_certificate(inventory))
-    script = _SCRIPT.format(kubelet=kubelet, directory=shlex.quote(DIRECTORY))
+    script = _proof_script(desired_certificates.kubelet_certificate(inventory), DIRECTORY)
     with ssh.connect(machine, known_hosts or state.known_hosts) as client:
         addresses, *lines = ssh.run_as_root(client, machine, script).splitlines() or [""]
     credentials = (line for line in lines[:_MAX_CREDENTIALS] if len(line) <= _MAX_LINE_BYTES)

@@ -4,7 +4,6 @@ The node that is being changed has an annotation, so any admin host can continue
 another one, because every rollout uncordons their nodes, and a change may include a rollout.
 """
 
-import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
@@ -150,9 +149,7 @@ def restart_static_pods(
     endpoint = inventory.settings.container_runtime.endpoint or runtimes.CONTAINERD
     machine = machine_of(inventory, node_name)
     with ssh.connect(machine, state.known_hosts) as client:
-        ssh.run_as_root(
-            client, machine, shlex.join([cri.PYTHON, "-I", "-c", _STOP_SANDBOXES, endpoint, *keys])
-        )
+        ssh.run_as_root(client, machine, [cri.PYTHON, "-I", "-c", _STOP_SANDBOXES, endpoint, *keys])
 
 
 def machine_of(inventory: model.Inventory, node_name: str) -> model.Machine:

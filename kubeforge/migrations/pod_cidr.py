@@ -7,8 +7,8 @@ while a Node's range is outside its CIDR, and neither knows of ranges that old p
 
 import functools
 import ipaddress
-import shlex
 from collections.abc import Iterable, Mapping, Sequence
+from string.templatelib import Template
 
 import msgspec
 
@@ -25,13 +25,9 @@ from kubeforge.migrations import pod_cidr_ranges as ranges
 from kubeforge.migrations.node_by_node import call
 from kubeforge.preflight import facts, immutable_settings
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from kubeforge.workloads import controllers, eviction
-
-_WAIT_FOR_RANGE = """
-for attempt in $(seq 300); do grep -qF {text} /etc/cni/net.d/10-kubeforge.conflist && exit; sleep 0.2; done
-echo kube-network does not use the new range {text}, see: kubeforge logs -u kube-network >&2; exit 1
-"""
 
 
 class PodCidr(interface.Kind):
@@ -141,6 +137,13 @@ class PodCidr(interface.Kind):
             )
 
 
+def _wait_for_range_script(text: str) -> Template:
+    return t"""
+for attempt in $(seq 300); do grep -qF {text} /etc/cni/net.d/10-kubeforge.conflist && exit; sleep 0.2; done
+echo kube-network does not use the new range {text}, see: kubeforge logs -u kube-network >&2; exit 1
+"""
+
+
 def with_ranges_of_nodes(
     inventory: model.Inventory, members: Mapping[str, facts.Facts], state: states.ClusterState
 ) -> dict[str, facts.Facts]:
@@ -173,7 +176,7 @@ def _open_calico_pools(run: interface.Run) -> None:
         call(run.state, lambda api: calico.open_new_pools(api, *checks.calico_cidrs(run.change)))
 
 
-def run_on_node(run: interface.Run, name: str, script: str) -> None:
+def run_on_node(run: interface.Run, name: str, script: shell.Script) -> None:
     """Raises: ssh.Unreachable."""
     machine = node_by_node.machine_of(run.inventory, name)
     with ssh.connect(machine, run.state.known_hosts) as client:
@@ -265,6 +268,6 @@ class _Move:
             run.inventory, node_by_node.machine_of(run.inventory, name)
         ):
             # It remembers a recreated Node's UID, and would make that the owner of its CSINode again.
-            run_on_node(run, name, "systemctl restart kubelet")
+            run_on_node(run, name, t"systemctl restart kubelet")
         for network in ranges.node_ranges(node) if self._is_built_in else ():
-            run_on_node(run, name, _WAIT_FOR_RANGE.format(text=shlex.quote(f'"{network}"')))
+            run_on_node(run, name, _wait_for_range_script(f'"{network}"'))

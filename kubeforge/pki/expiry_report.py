@@ -4,6 +4,7 @@ import base64
 import datetime
 import re
 from collections.abc import Iterable, Iterator
+from string.templatelib import Template
 
 import msgspec
 from cryptography import x509
@@ -13,7 +14,7 @@ from kubeforge.state import local as states
 WARNING_PERIOD = datetime.timedelta(days=30)
 """How long before it expires a certificate without automatic renewal is reported."""
 
-SCRIPT = r"""
+SCRIPT = Template(r"""
 kubelet=$(sed -nE 's/^ *--cert-dir=([^ ]*).*/\1/p' /etc/systemd/system/kubelet.service 2>/dev/null)
 kubelet=${kubelet:-/var/lib/kubelet/pki}
 for file in $(find /etc/kubernetes/pki -name '*.crt' 2>/dev/null) \
@@ -26,7 +27,7 @@ for file in /etc/kubernetes/*.conf; do
   [ -n "$text" ] && echo "certificate=$file $text"
 done
 true
-"""
+""")
 """Prints certificates, but never keys."""
 
 

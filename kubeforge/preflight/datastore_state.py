@@ -5,26 +5,32 @@
 
 import enum
 from collections.abc import Iterable
+from string.templatelib import Template
 
 SQLITE_FILE = "/var/lib/kube-apiserver/state.db"
-#: The API server writes `empty` when it refuses to start; see control_plane/apiserver/storage/loss_guard.py.
-_SCRIPT = """
-if $as grep -qs 'datastore=sqlite://{file}' /etc/systemd/system/kube-apiserver.service; then
+
+
+def _script(file: str, condition: Template) -> Template:
+    # The API server writes `empty` when it refuses to start; see apiserver/storage/loss_guard.py.
+    return t"""
+if $as grep -qs datastore=sqlite://{file} /etc/systemd/system/kube-apiserver.service; then
   df -Pk $(dirname {file}) 2>/dev/null | awk 'END {{if (NR > 1 && $4 < 16384) print "datastore_state=full"}}'
   {condition} $as test -s {file} && $as python3 -IS -c '
-import sqlite3
+import sqlite3, sys
 try:
-    database = sqlite3.connect("file:{file}?mode=ro", uri=True)
+    database = sqlite3.connect(f"file:{{sys.argv[1]}}?mode=ro", uri=True)
     is_intact = database.execute("PRAGMA quick_check(1)").fetchone() == ("ok",)
 except sqlite3.DatabaseError as error:
     is_intact = isinstance(error, sqlite3.OperationalError)  # It is locked, or the disk is full.
-is_intact or print("datastore_state=corrupt")' 2>/dev/null
+is_intact or print("datastore_state=corrupt")' {file} 2>/dev/null
 fi
 $as test -e /var/lib/kubeforge/kube-apiserver/empty && echo datastore_state=empty
 true
 """
-SCRIPT = _SCRIPT.format(file=SQLITE_FILE, condition="")
-PREFLIGHT_SCRIPT = _SCRIPT.format(file=SQLITE_FILE, condition="! systemctl -q is-active kube-apiserver &&")
+
+
+SCRIPT = _script(SQLITE_FILE, t"")
+PREFLIGHT_SCRIPT = _script(SQLITE_FILE, t"! systemctl -q is-active kube-apiserver &&")
 """An API server that still runs on a corrupt file must not keep `up` from renewing its certificates."""
 
 

@@ -2,8 +2,8 @@
 
 import ipaddress
 import re
-import shlex
 from collections.abc import Iterable
+from string.templatelib import Template
 
 import msgspec
 
@@ -21,10 +21,11 @@ from kubeforge.preflight import (
 )
 from kubeforge.preflight.supported_systems import RELEASES
 from kubeforge.software import end_of_life, installed
+from kubeforge.ssh import shell
 from kubeforge.state import identity
 from kubeforge.state.identity import Machine
 
-SCRIPT = r"""
+SCRIPT = Template(r"""
 export LC_ALL=C
 [ -r /etc/os-release ] && . /etc/os-release
 uid=$(id -u)
@@ -151,14 +152,14 @@ fi 2>/dev/null
   [ -n "$pid" ] && [ ! -e "/proc/$pid" ] && continue
   echo "$key=$local ${unit:--} ${name:--}"
 done
-"""
+""")
 SCRIPT = moved_data.UNIT_FLAG + SCRIPT
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 SCRIPT += datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
 SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.script()
 SCRIPT += moved_data.SCRIPT
-SCRIPT += f"""
-for path in {" ".join(runtimes.NVIDIA_PATHS)}; do
+SCRIPT += t"""
+for path in {runtimes.NVIDIA_PATHS}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
 done
 echo nvidia_handler=$($as grep -m 1 -E 'runtimes[.]"?nvidia"?]' /etc/containerd/config.toml 2>/dev/null)
@@ -172,11 +173,10 @@ echo hybrid_cgroups=$(cat /sys/fs/cgroup/unified/cgroup.controllers 2>/dev/null)
 _UNIT_PATH = re.compile(r"/etc/systemd/system/([\w-]{1,64})\.service(?!\S)", re.ASCII)
 
 
-def program_checks(paths: Iterable[str]) -> str:
+def program_checks(paths: Iterable[str]) -> Template:
     """Return the lines to add to SCRIPT that report each path which is not an executable file."""
-    return "".join(
-        f"\n[ -f {path} ] && [ -x {path} ] || printf 'missing_program=%s\\n' {path}"
-        for path in map(shlex.quote, paths)
+    return t"\n" + shell.lines(
+        t"[ -f {path} ] && [ -x {path} ] || printf 'missing_program=%s\\n' {path}" for path in paths
     )
 
 

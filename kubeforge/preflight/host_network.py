@@ -10,12 +10,13 @@ OWN_ROUTE_PROTOCOLS = ("157", "158")
 """They mark the routes of kube-network and kube-proxy, which are not read: there is one for each node."""
 _NO_LINK_LAYER = 65534
 """ARPHRD_NONE, the type of WireGuard and TUN interfaces."""
-SCRIPT = rf"""
+_IGNORED_ROUTES = f"^(local|broadcast|multicast|anycast|throw) | proto ({'|'.join(OWN_ROUTE_PROTOCOLS)})( |$)"
+SCRIPT = rt"""
 ip -o link show 2>/dev/null | awk '{{sub("[@:].*", "", $2); print "link=" $2, $5}}'
 ip -o addr show 2>/dev/null | awk '{{print "link_address=" $2, $4}}'
 for family in -4 -6; do
   ip -o $family route show table all 2>/dev/null |
-    grep -Ev '^(local|broadcast|multicast|anycast|throw) | proto ({"|".join(OWN_ROUTE_PROTOCOLS)})( |$)' |
+    grep -Ev {_IGNORED_ROUTES} |
     head -n {MAX_ROUTES} | sed 's/^/route=/'
 done
 awk '$1 == "nameserver" {{print "name_server=" $2}}' /etc/resolv.conf 2>/dev/null

@@ -35,12 +35,12 @@ _KERNEL_MODULES = ("kernel-modules-extra-$(uname -r)", "kernel-default", "linux-
 """The cloud images of RHEL 10 and its relatives come without the first."""
 _ALWAYS_NEEDED = ("awk", "sed", "grep", "find", "sha256sum", "mount", "useradd")
 _VOLUME_PROGRAMS = {"nfs": "mount.nfs", "iscsi": "iscsiadm", "lvm": "lvm", "cryptsetup": "cryptsetup"}
-SCRIPT = rf"""
+SCRIPT = rt"""
 printf lacks_programs=
-for name in {" ".join((*_PACKAGES, *_INSTALLERS))}; do
+for name in {[*_PACKAGES, *_INSTALLERS]}; do
   command -v $name >/dev/null || printf '%s ' $name
 done; echo
-for path in {" ".join(trust.SYSTEM_BUNDLES)}; do [ -s $path ] && echo ca_bundle=yes; done
+for path in {trust.SYSTEM_BUNDLES}; do [ -s $path ] && echo ca_bundle=yes; done
 if [ -e /run/systemd/container ]; then
   echo container=yes
 elif [ ! -d /proc/sys/net/bridge ] && command -v modprobe >/dev/null; then

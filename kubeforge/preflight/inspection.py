@@ -20,6 +20,7 @@ from kubeforge.preflight import (
     trust,
 )
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -127,8 +128,8 @@ def gather_facts(machine: model.Machine, known_hosts: Path, programs: Collection
     """
     with ssh.connect(machine, known_hosts) as client:
         try:
-            script = connection.shell_command(facts.SCRIPT + facts.program_checks(programs))
-            as_root, password = connection.wrap_as_root(machine, script)
+            script = shell.with_path(facts.SCRIPT + facts.program_checks(programs))
+            as_root, password = shell.wrap_as_root(machine, script)
             # One sudo for the whole script. Without sudo it still runs, so that every problem is reported.
             has_root_access = (
                 machine.ssh_user == "root" or sudo.is_passwordless(client, machine) or bool(password)

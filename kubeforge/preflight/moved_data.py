@@ -4,16 +4,18 @@ Earlier releases accepted such flags. Without them, the service would start agai
 """
 
 from collections.abc import Iterable, Iterator
+from string.templatelib import Template
 
 from kubeforge.config import fixed_locations
 from kubeforge.inventory import model
+from kubeforge.ssh import shell
 
-UNIT_FLAG = r"""
+UNIT_FLAG = Template(r"""
 unit_flag() {
   $as sed -nE -e 's/ \\$//; s/%%/%/g' -e "s/^ *\"?--$2=([^\"]*)\"?\$/\1/p" \
     /etc/systemd/system/$1.service 2>/dev/null
 }
-"""
+""")
 """A shell function that prints the value of a flag in an installed unit."""
 _PLACES = {
     "root-dir": ("kubelet", fixed_locations.KUBELET_ROOT),
@@ -23,10 +25,10 @@ _PLACES = {
 }
 _ROLE_VARIABLES = {"data-dir": "etcd_data_dir", "datastore": "kube_apiserver_datastore"}
 _MAX_PATH_LENGTH = 200
-SCRIPT = "".join(
-    f"path=$(unit_flag {unit} {flag}); path=${{path#sqlite://}}\n"
-    f'[ -n "$path" ] && $as test -e "$path" && ! $as test "$path" -ef {usual} &&\n'
-    f'  echo "moved_data={flag} $path"\n'
+SCRIPT = shell.lines(
+    t"path=$(unit_flag {unit} {flag}); path=${{path#sqlite://}}\n"
+    t'[ -n "$path" ] && $as test -e "$path" && ! $as test "$path" -ef {usual} &&\n'
+    t'  echo moved_data={flag} "$path"'
     for flag, (unit, usual) in _PLACES.items()
 )
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from kubeforge.preflight import host_network
 
 # These files do not say whose a port is, so our own services must not be installed yet.
-SCRIPT = rf"""
+SCRIPT = rt"""
 if ! command -v ip >/dev/null; then
   for link in /sys/class/net/*/mtu; do
     read -r mtu <$link; link=${{link%/mtu}}; echo "link=${{link##*/}} $mtu"

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 # A container sees its host's mode, which it cannot change.
-SCRIPT = r"""
+SCRIPT = rt"""
 if [ -e /sys/fs/selinux/enforce ] && ! systemd-detect-virt --quiet --container; then
   echo "selinux_enforce=$(cat /sys/fs/selinux/enforce)"
   echo "selinux_config=$(sed -n 's/^SELINUX=//p' /etc/selinux/config 2>/dev/null | head -n 1)"

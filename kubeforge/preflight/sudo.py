@@ -7,7 +7,7 @@ from kubeforge.ssh import client as ssh
 
 _SLOW_SECONDS = 4
 # sudo may not be killed by its caller, so only the wait for it is limited.
-PROBE = f"""
+PROBE = t"""
 timeout {_SLOW_SECONDS} sh -c 'sudo -n true </dev/null >/dev/null 2>&1 & wait $!'
 code=$?
 if [ $code = 124 ]; then

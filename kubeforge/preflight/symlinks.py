@@ -1,6 +1,7 @@
 """Finds symlinks that lead into a directory which the services' units hide from them."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from string.templatelib import Template
 
 from kubeforge.inventory import model
 
@@ -9,7 +10,7 @@ _ETCD, _API_SERVER = "/var/lib/etcd", "/var/lib/kube-apiserver"
 _NEEDED = (_PROGRAMS, _CONFIGURATION, _ETCD, _API_SERVER)
 _HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 """What `ProtectHome` and `PrivateTmp` hide. These can be symlinks too."""
-_FOLLOW = r"""
+_FOLLOW = Template(r"""
 follow() (
   at= rest=$1 links=0
   while [ -n "$rest" ] && [ $links -le 40 ]; do
@@ -26,12 +27,12 @@ follow() (
   [ $links -le 40 ] || at=$1
   echo "real_path=$1 $at"
 )
-"""
+""")
 """Prints each directory in which a name is looked up after the first symlink, and then the resolved path."""
 
 
-def script() -> str:
-    return f'{_FOLLOW}for path in {" ".join(_NEEDED + _HIDDEN)}; do follow "$path"; done\n'
+def script() -> Template:
+    return t'{_FOLLOW}for path in {_NEEDED + _HIDDEN}; do follow "$path"; done\n'
 
 
 def hidden_directory_of(path: str, real_paths: Mapping[str, str] | None = None) -> str:

@@ -3,7 +3,6 @@
 The flags mirror `roles/kube_apiserver/vars/main.yml` and `roles/kube_controller_manager/vars/main.yml`.
 """
 
-import shlex
 from collections.abc import Sequence
 
 from control_plane.lib import rehearsal_protocol as protocol
@@ -54,7 +53,7 @@ def _encryption_config(inventory: model.Inventory, state: states.ClusterState) -
     for machine in inventory.control_plane:
         try:
             with ssh.connect(machine, state.known_hosts) as client:
-                return remote.as_root(client, machine, f"cat -- {shlex.quote(path)}").encode()
+                return remote.as_root(client, machine, t"cat -- {path}").encode()
         except ssh.Unreachable as error:
             problems.append(str(error))
     raise errors.MachineError(problems, hint=f"the rehearsal needs the keys in {path}")

@@ -8,9 +8,9 @@ import paramiko
 
 from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 
 _TIMEOUT = 120.0
 """Seconds without data. It leaves time to try every etcd member."""
@@ -25,7 +25,7 @@ def stream_snapshot(machine: model.Machine, source: snapshot.Source, known_hosts
     script = inspect.getsource(snapshot)
     # The credentials are part of the input, because other users can read a command line.
     main_call = f"\nwrite_to_stdout({source!r})\n"
-    command, password = connection.python_as_root(machine, "-I -")
+    command, password = shell.python_as_root(machine, ["-I", "-"])
     try:
         with ssh.connect(machine, known_hosts) as client:
             remote_command = framing.Command(client, command, _TIMEOUT)

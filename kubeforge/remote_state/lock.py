@@ -5,23 +5,26 @@ process exits within LEASE and the kernel releases the file. So does a reboot.
 """
 
 import json
-import shlex
+from string.templatelib import Template
 
 import msgspec
 import paramiko
 
 from kubeforge import errors
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 
 LEASE_SECONDS = 60
 """Seconds without a heartbeat after which the lock is released."""
 HEARTBEAT_SECONDS = 10.0
 RESPONSE_TIMEOUT_SECONDS = 20.0
 FILE = "/run/kubeforge.lock"
-# The first line identifies the holder. Each further line is a heartbeat and gets a reply.
-_HOLD_SCRIPT = """
+
+
+def _hold_script(file: str, lease: float) -> Template:
+    # The first line identifies the holder. Each further line is a heartbeat and gets a reply.
+    return t"""
 IFS= read -r told
 exec 9<>{file}
 if flock -n 9; then
@@ -35,9 +38,9 @@ fi
 """
 
 
-def command(file: str = FILE, lease: float = LEASE_SECONDS) -> str:
+def command(file: str = FILE, lease: float = LEASE_SECONDS) -> list[str]:
     """Return the command that holds the lock. It needs bash, because POSIX `read` has no -t."""
-    return f"bash -c {shlex.quote(_HOLD_SCRIPT.format(file=file, lease=lease))}"
+    return ["bash", "-c", shell.render(_hold_script(file, lease))]
 
 
 class Holder(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,7 +61,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
 def read_holder(client: paramiko.SSHClient, machine: model.Machine) -> Holder | None:
     """Return who holds a machine's lock, without waiting for it. Raises: ssh.Unreachable."""
     try:
-        return msgspec.json.decode(ssh.run_as_root(client, machine, f"cat {FILE} || true"), type=Holder)
+        return msgspec.json.decode(ssh.run_as_root(client, machine, t"cat {FILE} || true"), type=Holder)
     except msgspec.DecodeError:
         return None
 
@@ -75,7 +78,7 @@ class MachineLock:
 
         Raises: LockLost; errors.StateError when somebody else holds it.
         """
-        line, password = connection.wrap_as_root(machine, command())
+        line, password = shell.wrap_as_root(machine, command())
         try:
             self._remote_command = framing.Command(client, line, RESPONSE_TIMEOUT_SECONDS)
             self._remote_command.send(password + json.dumps(msgspec.to_builtins(holder)) + "\n")

@@ -1,6 +1,7 @@
 """The archives on control-plane machines, over SSH: `/etc/kubeforge/state/<revision>-<digest>.tar.gz`."""
 
 import base64
+from string.templatelib import Template
 
 import msgspec
 import paramiko
@@ -13,17 +14,8 @@ from kubeforge.state import identity
 
 DIRECTORY = "/etc/kubeforge/state"
 _STATUS_SCRIPT = (
-    f"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo; ls {DIRECTORY} 2>/dev/null || true"
+    t"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo; ls {DIRECTORY} 2>/dev/null || true"
 )
-# Write atomically, and delete older archives only once the new one is in place.
-_WRITE_SCRIPT = """set -e
-umask 077
-mkdir -p {folder}
-base64 -d >{folder}/.new
-sync {folder}/.new
-mv {folder}/.new {folder}/{file}
-for old in {folder}/*.tar.gz*; do [ "$old" = {folder}/{file} ] || rm -f "$old"; done
-"""
 
 
 class StoredState(msgspec.Struct, frozen=True):
@@ -34,6 +26,18 @@ class StoredState(msgspec.Struct, frozen=True):
 
 
 as_root = ssh.run_as_root
+
+
+def _write_script(directory: str, file: str) -> Template:
+    # Write atomically, and delete older archives only once the new one is in place.
+    return t"""set -e
+umask 077
+mkdir -p {directory}
+base64 -d >{directory}/.new
+sync {directory}/.new
+mv {directory}/.new {directory}/{file}
+for old in {directory}/*.tar.gz*; do [ "$old" = {directory}/{file} ] || rm -f "$old"; done
+"""
 
 
 def read_status(client: paramiko.SSHClient, machine: model.Machine) -> StoredState:
@@ -55,7 +59,7 @@ def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.R
 
     Raises: ssh.Unreachable; errors.StateError when it is damaged.
     """
-    text = as_root(client, machine, f"base64 -w0 {DIRECTORY}/{revision.file_name}")
+    text = as_root(client, machine, t"base64 -w0 {DIRECTORY}/{revision.file_name}")
     try:
         return base64.b64decode(text, validate=True)
     except ValueError as error:
@@ -69,5 +73,5 @@ def write(
 
     Raises: ssh.Unreachable.
     """
-    script = _WRITE_SCRIPT.format(folder=DIRECTORY, file=revision.file_name)
+    script = _write_script(DIRECTORY, revision.file_name)
     as_root(client, machine, script, base64.b64encode(data).decode())

@@ -6,7 +6,6 @@ Otherwise `up` would see its own copies as expiring, and replace fresh certifica
 import base64
 import datetime
 import re
-import shlex
 from collections.abc import Iterable, Mapping
 
 from cryptography import x509
@@ -19,9 +18,6 @@ from kubeforge.remote_state import machines
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
-_READ_SCRIPT = (
-    "cd /etc/kubernetes && for file in {}; do [ -f $file ] && echo $file $(base64 -w0 $file); done; true"
-)
 _KUBECONFIG_DATA = re.compile(rb"client-(certificate|key)-data\"?: *\"?([\w+/=]+)")
 _MAX_ENCODED_FILE_BYTES = 256 << 10
 _MAX_KEY_BITS = 4096
@@ -112,7 +108,10 @@ def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) 
 
     Raises: ssh.Unreachable.
     """
-    script = _READ_SCRIPT.format(" ".join(shlex.quote(file) for file in files))
+    script = (
+        t"cd /etc/kubernetes && for file in {files}; do "
+        t"[ -f $file ] && echo $file $(base64 -w0 $file); done; true"
+    )
     with ssh.connect(machine, state.known_hosts) as client:
         lines = machines.as_root(client, machine, script).splitlines()
     contents = {}

@@ -24,7 +24,7 @@ from kubeforge.state import local as states
 
 def _refuses_session(client: paramiko.SSHClient) -> bool:
     try:
-        ssh.run(client, "true", timeout=lock.RESPONSE_TIMEOUT_SECONDS)
+        ssh.run(client, t"true", timeout=lock.RESPONSE_TIMEOUT_SECONDS)
     except (OSError, EOFError, paramiko.SSHException) as error:
         return isinstance(error, sessions.Refused)  # The next heartbeat notices a broken connection.
     return False

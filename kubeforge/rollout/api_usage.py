@@ -6,7 +6,6 @@ It changes nothing. Each finding is one line for the user, and so is each part t
 import base64
 import hashlib
 import json
-import shlex
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from pathlib import Path
@@ -207,7 +206,7 @@ def _read_requests(
     program = Path(api_clients_program.__file__).read_text()
     try:
         with ssh.connect(machine, state.known_hosts) as client:
-            command = shlex.join(("python3", "-I", "-c", program, json.dumps(arguments)))
+            command = ["python3", "-I", "-c", program, json.dumps(arguments)]
             return msgspec.json.decode(ssh.run_as_root(client, machine, command, timeout=300), type=Requests)
     except (ssh.Unreachable, msgspec.DecodeError) as error:
         return Requests(error=str(error))

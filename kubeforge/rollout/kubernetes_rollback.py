@@ -21,8 +21,8 @@ from kubeforge.ssh import client as ssh
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
-_SCRIPT = rf"""
-for name in {" ".join(upstream.COMPONENTS)}; do
+_SCRIPT = rt"""
+for name in {upstream.COMPONENTS}; do
   for path in {packages.ROOT}/$name-[0-9]*/$name; do [ -x "$path" ] && echo "kept=$name $path"; done
   sed -n "s/^ExecStart=\([^ ]*\).*/former=$name \1/p" \
     /opt/kubeforge/releases/*/files/etc/systemd/system/$name.service 2>/dev/null

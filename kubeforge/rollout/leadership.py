@@ -35,12 +35,12 @@ def hand_over(inventory: model.Inventory, state: states.ClusterState, unit: str,
 
     def restart(machine: model.Machine) -> None:
         with contextlib.suppress(ssh.Unreachable), ssh.connect(machine, state.known_hosts) as client:
-            ssh.run_as_root(client, machine, f"systemctl try-restart --no-block {unit}")
+            ssh.run_as_root(client, machine, t"systemctl try-restart --no-block {unit}")
 
     try:
         with ssh.connect(changed_machine, state.known_hosts) as client:
             # A leader's identity starts with its host name, which may differ from the name in the inventory.
-            hostname = ssh.run_as_root(client, changed_machine, "uname -n")
+            hostname = ssh.run_as_root(client, changed_machine, t"uname -n")
         prefix, holder = f"{hostname.strip().lower()}_", read_holder()
         for _ in range(ATTEMPTS):
             if holder.lower().startswith(prefix):

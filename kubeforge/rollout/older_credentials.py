@@ -7,6 +7,7 @@ the gateway on every node, and never update the subjects of its RoleBindings.
 import contextlib
 import datetime
 from collections.abc import Collection
+from string.templatelib import Template
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_credentials, resources
@@ -20,8 +21,13 @@ from kubeforge.state import local as states
 
 _FIRST_WITH_NODE_CREDENTIALS = (0, 6)
 _DIRECTORY = "/etc/kubernetes"
-# The copy keeps the file's owner and mode.
-_REPLACE_SCRIPT = """set -e
+_GATEWAY_OBJECTS = "app.kubernetes.io/managed-by=kubeforge-gateway"
+_ALL_GATEWAYS = [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:gateways"}]
+
+
+def _replace_script(directory: str, name: str, size: int) -> Template:
+    # The copy keeps the file's owner and mode.
+    return t"""set -e
 cd {directory}
 [ -e {name} ] || {{ cat >/dev/null; exit 0; }}
 umask 077
@@ -31,8 +37,6 @@ cat >.{name}.new
 sync .{name}.new
 mv .{name}.new {name}
 """
-_GATEWAY_OBJECTS = "app.kubernetes.io/managed-by=kubeforge-gateway"
-_ALL_GATEWAYS = [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:gateways"}]
 
 
 def are_needed_by(release: str) -> bool:
@@ -93,7 +97,7 @@ def send_proxy_certificates(
         path = state.machines_dir / machine.name / pki.PROXY_KUBECONFIG
         if not path.exists():
             return
-        script = _REPLACE_SCRIPT.format(directory=_DIRECTORY, name=path.name, size=path.stat().st_size)
+        script = _replace_script(_DIRECTORY, path.name, path.stat().st_size)
         try:
             with ssh.connect(machine, state.known_hosts) as client:
                 ssh.run_as_root(client, machine, script, path.read_text())

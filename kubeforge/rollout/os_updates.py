@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Callable, Collection, Sequence
+from string.templatelib import Template
 
 import paramiko
 
@@ -14,7 +15,7 @@ from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
 PLAYBOOK = "playbooks/updates.yml"
-NEEDS_REBOOT_SCRIPT = r"""
+NEEDS_REBOOT_SCRIPT = Template(r"""
 systemd-detect-virt --quiet --container && exit 1
 [ -e /run/reboot-required ] && exit 0
 command -v linux-version >/dev/null || exit 1
@@ -24,7 +25,7 @@ newest=$(for kernel in "$running" $(linux-version list); do
   [ "$(flavor "$kernel")" = "$(flavor "$running")" ] && echo "$kernel"
 done | linux-version sort | tail -n 1)
 [ "$newest" != "$running" ]
-"""
+""")
 """Succeeds if the distribution requests a reboot, or a newer kernel of the running flavor is installed.
 
 Raspberry Pi OS installs the flavors rpi-v8 and rpi-2712, and each model boots only one of them.

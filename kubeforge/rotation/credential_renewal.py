@@ -23,6 +23,7 @@ from kubeforge.preflight import inspection as preflight
 from kubeforge.preflight import kubelet_certificates
 from kubeforge.remote_state import machines
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 type Progress = Callable[[str, str], None]
@@ -33,16 +34,16 @@ TOKEN_REREAD_SECONDS = 70.0
 POLL = 2.0
 _TRIES = 5
 _RENEW_COMMAND = (
-    "/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal.kubelet 2>&1 "
-    "&& systemctl restart kubelet; true"
+    t"/opt/kubeforge/venv/bin/python3 -I -m control_plane.node.certificate_renewal.kubelet 2>&1 "
+    t"&& systemctl restart kubelet; true"
 )
 _CA_CONFIG_MAP_KEYS = {"ca": "client-ca-file", "front-proxy-ca": "requestheader-client-ca-file"}
 """The ConfigMap keys of the CAs with which extension API servers authenticate clients."""
 _TOKEN_SECRETS = "type=kubernetes.io/service-account-token"
 # Only the JWT header is read. It names the signing key and is not secret.
 _TOKEN_HEADERS_COMMAND = (
-    "grep -rhoE '^eyJ[A-Za-z0-9_-]+' /var/lib/kubelet/pods/*/volumes/kubernetes.io~projected/*/..data/ "
-    "2>/dev/null | sort -u"
+    t"grep -rhoE '^eyJ[A-Za-z0-9_-]+' /var/lib/kubelet/pods/*/volumes/kubernetes.io~projected/*/..data/ "
+    t"2>/dev/null | sort -u"
 )
 
 
@@ -231,7 +232,7 @@ def renew_pod_tokens(
     Raises: errors.VerifyError if pods still have old tokens at the deadline.
     """
     key, wait = key_id(old), waiting.ProgressTimeout(DEADLINE, POLL)
-    pending_machines, script = inventory.cluster, f"{_TOKEN_HEADERS_COMMAND}; systemctl restart kubelet"
+    pending_machines, script = inventory.cluster, t"{_TOKEN_HEADERS_COMMAND}; systemctl restart kubelet"
     while pending_machines:
         headers = _run_on_machines(pending_machines, functools.partial(_run_script, state, script))
         pending_machines = tuple(
@@ -252,7 +253,7 @@ def renew_pod_tokens(
     waiting.sleep_sync(TOKEN_REREAD_SECONDS)
 
 
-def _run_script(state: states.ClusterState, script: str, machine: model.Machine) -> str:
+def _run_script(state: states.ClusterState, script: shell.Script, machine: model.Machine) -> str:
     """Run a script on a machine as root.
 
     Raises: ssh.Unreachable.

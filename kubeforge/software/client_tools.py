@@ -5,11 +5,11 @@ A program of the same name that the user has installed is neither replaced nor s
 
 import contextlib
 import filecmp
-import shlex
 import shutil
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from string.templatelib import Template
 
 import msgspec
 
@@ -18,6 +18,7 @@ from kubeforge.config import software
 from kubeforge.inventory import model
 from kubeforge.software import downloads, packages
 from kubeforge.software.bundle import air_gap, cache, installer
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 RETRY_SECONDS = 3600
@@ -111,38 +112,38 @@ def fetch_package(
     return packages.build_package(program, release, file, checksum, air_gap.store_for(inventory))
 
 
-def needs_script(package: packages.Package, root: str = "") -> str:
+def needs_script(package: packages.Package, root: str = "") -> Template:
     """Return a script that prints `needed`, unless the machine has this package or the user's own program."""
-    name, directory = package.program, shlex.quote(root + package.directory)
-    return f"""
+    name, directory = package.program, root + package.directory
+    return t"""
         for bin in /usr/local/sbin /usr/local/bin /usr/sbin /usr/bin /snap/bin /opt/bin; do
-          file={shlex.quote(root)}$bin/{name}
+          file={root}$bin/{name}
           [ -e "$file" ] || [ -L "$file" ] || continue
           [ ! -L "$file" ] && head -c 100 "$file" | grep -q 'Written by KubeForge' || exit 0
         done
         [ -x {directory}/{name} ] && grep -qsF {directory}/ \\
-          {shlex.quote(root)}/usr/local/bin/{name} {shlex.quote(root)}/opt/bin/{name} || echo needed
+          {root}/usr/local/bin/{name} {root}/opt/bin/{name} || echo needed
     """
 
 
-def install_script(package: packages.Package, root: str = "") -> str:
+def install_script(package: packages.Package, root: str = "") -> Template:
     """Return a script that installs the package from its input, in base64, and removes other versions."""
-    name, directory = package.program, shlex.quote(root + package.directory)
-    launcher = f'"$bin"/{name}'
-    text = (
-        f'#!/bin/sh\n# Written by KubeForge; `kubeforge up` writes it again.\nexec {directory}/{name} "$@"\n'
+    name, directory = package.program, root + package.directory
+    launcher = t'"$bin"/{name}'
+    text = shell.render(
+        t'#!/bin/sh\n# Written by KubeForge; `kubeforge up` writes it again.\nexec {directory}/{name} "$@"\n'
     )
-    return f"""
+    return t"""
         set -e; umask 022
-        bin={shlex.quote(root)}/usr/local/bin
-        mkdir -p "$bin" 2>/dev/null && [ -w "$bin" ] || bin={shlex.quote(root)}/opt/bin
+        bin={root}/usr/local/bin
+        mkdir -p "$bin" 2>/dev/null && [ -w "$bin" ] || bin={root}/opt/bin
         mkdir -p {directory}.partial "$bin"
         base64 -d | tar -xz --touch -C {directory}.partial
         sync {directory}.partial/{name}
         rm -rf {directory}; mv {directory}.partial {directory}
-        printf %s {shlex.quote(text)} >{launcher}.partial
+        printf %s {text} >{launcher}.partial
         chmod 755 {launcher}.partial; mv {launcher}.partial {launcher}
-        for other in {shlex.quote(root + packages.ROOT)}/{name}-[0-9]*; do
+        for other in {root + packages.ROOT}/{name}-[0-9]*; do
           [ "$other" = {directory} ] || rm -rf "$other"
         done
     """

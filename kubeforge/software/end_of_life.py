@@ -8,6 +8,7 @@ https://etcd.io/docs/v3.7/op-guide/versioning/, https://etcd.io/blog/2026/etcd-3
 
 import datetime
 from collections.abc import Iterable, Iterator, Mapping
+from string.templatelib import Template
 
 from kubeforge.inventory import model
 from kubeforge.software import installed
@@ -28,10 +29,10 @@ LAST_SUPPORTED_DAY = {
 """By program and minor version, as published in August 2026. Other versions cause no warning."""
 
 # On arm64, etcd before 3.5 does not even print its version without the variable.
-SCRIPT = """
+SCRIPT = Template("""
 ETCD_UNSUPPORTED_ARCH=arm64 timeout 5 etcd --version 2>/dev/null | sed -n 's/^etcd Version: /version-etcd=/p'
 timeout 5 containerd --version 2>/dev/null | awk '{print "version-containerd=" $3}'
-"""
+""")
 
 _MACHINES_SHOWN = 5
 

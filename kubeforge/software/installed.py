@@ -12,9 +12,9 @@ _UNDO_LOG = "/run/kubeforge-rollout"
 # After an interrupted run, the running process can differ from the unit file. The process counts.
 # /proc shows its path without symlinks, and /opt may be one.
 # The next run reverts a wave that has not passed its checks; see the collection's remote/undo.py.
-SCRIPT = rf"""
+SCRIPT = rt"""
 [ -d {_UNDO_LOG} ] && $as grep -qs '"healthy": false' {_UNDO_LOG}/log.json && reverts=yes || reverts=
-for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
+for name in etcd containerd {upstream.COMPONENTS}; do
   [ -e /etc/systemd/system/$name.service ] || continue
   path=$(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/$name.service 2>/dev/null)
   case $path in {packages.ROOT}/*)

@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 import paramiko
 
-from kubeforge.inventory import connection, model
-from kubeforge.ssh import framing, limits, login_errors, masters, paramiko_login, process_client
+from kubeforge.inventory import model
+from kubeforge.ssh import framing, limits, login_errors, masters, paramiko_login, process_client, shell
 from kubeforge.ssh import private_key_checks as private_keys
 
 # paramiko's threads log tracebacks for errors that we report ourselves.
@@ -104,7 +104,7 @@ def is_local_error(client: paramiko.SSHClient, error: Exception) -> bool:
     return is_connected and isinstance(error, OSError) and error.errno is not None
 
 
-def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: float = 120.0) -> Output:
+def run(client: paramiko.SSHClient, command: shell.Script, stdin: str = "", timeout: float = 120.0) -> Output:
     """Run one command; `timeout` limits each wait for output, and `limits` has the totals.
 
     What the login shell prints is not part of the output.
@@ -122,7 +122,7 @@ def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: floa
 def run_as_root(
     client: paramiko.SSHClient,
     machine: model.Machine,
-    script: str,
+    script: shell.Script,
     stdin: str = "",
     *,
     timeout: float = SCRIPT_TIMEOUT_SECONDS,
@@ -131,7 +131,7 @@ def run_as_root(
 
     Raises: ScriptFailed, or Unreachable if the connection or sudo fails.
     """
-    command, password = connection.wrap_as_root(machine, connection.shell_command(script))
+    command, password = shell.wrap_as_root(machine, shell.with_path(script))
     try:
         output = run(client, command, password + stdin, timeout=timeout)
     except (OSError, EOFError, paramiko.SSHException) as error:

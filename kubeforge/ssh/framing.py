@@ -7,13 +7,12 @@ command prints a random marker before and after its output, and only what lies b
 import io
 import math
 import secrets
-import shlex
 from collections.abc import Callable
 from typing import Any
 
 import paramiko
 
-from kubeforge.ssh import limits, process_client
+from kubeforge.ssh import limits, process_client, shell
 
 _CHUNK_BYTES = 1 << 18
 _SSH_FAILED = 255
@@ -26,13 +25,11 @@ def new_marker() -> bytes:
     return b"\x1ekubeforge-" + secrets.token_hex(8).encode()
 
 
-def wrap_command(command: str, marker: bytes) -> str:
+def wrap_command(command: shell.Script, marker: bytes) -> str:
     """Return a command line for any login shell that runs `command` between two markers."""
-    print_marker = f"printf '\\036{marker[1:].decode()}'"
-    script = (
-        f"{print_marker}; {print_marker} >&2; (eval {shlex.quote(command)}); c=$?; {print_marker}; exit $c"
-    )
-    return f"sh -c {shlex.quote(script)}"
+    print_marker, code = ["printf", f"\\036{marker[1:].decode()}"], shell.render(command)
+    script = t"{print_marker}; {print_marker} >&2; (eval {code}); c=$?; {print_marker}; exit $c"
+    return shell.render(["sh", "-c", shell.render(script)])
 
 
 class UnframedStream(io.RawIOBase):
@@ -76,7 +73,7 @@ class Command:
     Every method raises OSError, EOFError or paramiko.SSHException when the connection breaks.
     """
 
-    def __init__(self, client: paramiko.SSHClient, command: str, timeout: float | None) -> None:
+    def __init__(self, client: paramiko.SSHClient, command: shell.Script, timeout: float | None) -> None:
         self._marker = new_marker()
         # paramiko closes the command's input when this file is garbage collected.
         self._stdin, reader, self._stderr = client.exec_command(

@@ -7,7 +7,6 @@ import contextlib
 import math
 import os
 import selectors
-import shlex
 import socket
 import subprocess
 import time
@@ -18,7 +17,7 @@ from typing import Any, Protocol
 import paramiko
 from paramiko import channel as channels
 
-from kubeforge.ssh import limits, masters, processes
+from kubeforge.ssh import limits, masters, processes, shell
 
 _CHUNK_BYTES = 1 << 18
 _EXIT_POLL_SECONDS = 0.05
@@ -226,8 +225,8 @@ class ProcessClient(paramiko.SSHClient):
         if self._is_closed:
             raise paramiko.SSHException("the connection is closed")
         if environment:
-            assignments = shlex.join(f"{name}={value}" for name, value in environment.items())
-            command = f"env {assignments} sh -c {shlex.quote(command)}"
+            assignments = [f"{name}={value}" for name, value in environment.items()]
+            command = shell.render(t"env {assignments} sh -c {command}")
         channel = self._start(command, terminal=get_pty)
         channel.settimeout(timeout)
         self._open_channels.append(channel)

@@ -1,7 +1,7 @@
 """Reads a machine's services, release and certificate expiry dates."""
 
-import shlex
 from collections.abc import Iterable, Iterator
+from string.templatelib import Template
 
 import msgspec
 
@@ -14,15 +14,16 @@ from kubeforge.preflight import datastore_state
 from kubeforge.remote_state import machines
 from kubeforge.software import end_of_life, installed
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.status import adoption_status
 
-_READ_RELEASE_COMMAND = "cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
+_READ_RELEASE_COMMAND = t"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
 
 _BGP_SESSIONS_COMMAND = (
-    "birdc -s /run/kube-network/bird.ctl show protocols 2>/dev/null | "
-    """awk '$2 == "BGP" && $6 != "Established" {sub("peer-", "", $1); print "bgp=" $1}'"""
+    t"birdc -s /run/kube-network/bird.ctl show protocols 2>/dev/null | "
+    t"""awk '$2 == "BGP" && $6 != "Established" {{sub("peer-", "", $1); print "bgp=" $1}}'"""
 )
 """Prints the BGP peers that a node has no session with."""
 
@@ -47,11 +48,11 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     unconverted = adoption_status.unconverted_components(
         inventory, machine, adoption_status.read_progress(state)
     )
-    script = f"{_unit_states_command(units, unconverted)}\n{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
-    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
+    script = t"{_unit_states_command(units, unconverted)}{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
+    script += t"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
-        script += f"\n{etcd_health.SCRIPT}"
+        script += t"\n{etcd_health.SCRIPT}"
     is_control_plane = machine in inventory.control_plane
     if is_control_plane:
         script += datastore_state.SCRIPT
@@ -76,14 +77,14 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     )
 
 
-def _unit_states_command(units: list[str], unconverted: frozenset[str]) -> str:
+def _unit_states_command(units: list[str], unconverted: frozenset[str]) -> Template:
     """Return a command that prints each unit's state. The `unconverted` may run as pods instead."""
     if not unconverted:
-        return shlex.join(["systemctl", "is-active", *units])
+        return t"systemctl is-active {units}\n"
     # The kernel cuts the names of processes after 15 characters.
-    return "\n".join(
-        (f"pgrep -x {unit[:15]} >/dev/null && echo active || " if unit in unconverted else "")
-        + f"systemctl is-active {unit}"
+    return shell.lines(
+        (t"pgrep -x {unit[:15]} >/dev/null && echo active || " if unit in unconverted else t"")
+        + t"systemctl is-active {unit}"
         for unit in units
     )
 

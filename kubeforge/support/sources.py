@@ -6,7 +6,6 @@ An unavailable part of the cluster never raises an error, because that is when a
 import contextlib
 import importlib.metadata
 import platform
-import shlex
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -33,14 +32,14 @@ type File = tuple[str, str]
 _API_SECONDS = 60.0
 _MAX_RUN_LOGS = 20
 _MAX_CONFIGURATION_CHARACTERS = 1 << 20
-_PACKAGES = "etcd-server containerd containerd.io runc haproxy keepalived nftables systemd"
+_PACKAGES = t"etcd-server containerd containerd.io runc haproxy keepalived nftables systemd"
 _COMMANDS = {
     "system.txt": (
-        "uname -a; cat /etc/os-release /etc/kubeforge/machine.json; echo; uptime; free -m; df -h; df -i; "
-        f"stat -fc %T /sys/fs/cgroup; dpkg-query -W {_PACKAGES}; systemctl --no-pager --failed"
+        t"uname -a; cat /etc/os-release /etc/kubeforge/machine.json; echo; uptime; free -m; df -h; df -i; "
+        t"stat -fc %T /sys/fs/cgroup; dpkg-query -W {_PACKAGES}; systemctl --no-pager --failed"
     ),
-    "network.txt": "ip address; ip route; ip -6 route; cat /etc/resolv.conf; ss -ltnp; nft list chains",
-    "kernel.log": "journalctl --no-pager -q -k -n 500",
+    "network.txt": t"ip address; ip route; ip -6 route; cat /etc/resolv.conf; ss -ltnp; nft list chains",
+    "kernel.log": t"journalctl --no-pager -q -k -n 500",
 }
 _UNIT_PROPERTIES = (
     "Id,LoadState,ActiveState,SubState,UnitFileState,Result,NRestarts,MainPID,ExecMainStatus,"
@@ -48,8 +47,8 @@ _UNIT_PROPERTIES = (
 )
 #: containerd's own configuration has registry passwords, and is never read.
 _CONFIGURATION = (
-    "/var/lib/kubelet/config.yaml /etc/kubernetes/kube-proxy.yaml /etc/kubernetes/kube-scheduler.yaml "
-    "/etc/haproxy/haproxy.cfg /etc/containerd/certs.d/*/hosts.toml /etc/sysctl.d/90-kubeforge.conf"
+    t"/var/lib/kubelet/config.yaml /etc/kubernetes/kube-proxy.yaml /etc/kubernetes/kube-scheduler.yaml "
+    t"/etc/haproxy/haproxy.cfg /etc/containerd/certs.d/*/hosts.toml /etc/sysctl.d/90-kubeforge.conf"
 )
 
 
@@ -100,17 +99,14 @@ def collect_machine_files(
     host: model.Machine, state: states.ClusterState, units: Sequence[str], lines: int
 ) -> list[File]:
     """A machine's system information, configuration, and the last `lines` of each unit's journal."""
-    unit_args = shlex.join(units)
     commands = _COMMANDS | {
         # `systemctl status` would show command lines.
-        "unit-states.txt": f"systemctl --no-pager show --property={_UNIT_PROPERTIES} {unit_args}",
-        "units.txt": f"systemctl cat {unit_args} 2>/dev/null",
-        "configuration.txt": f"tail -v -n +1 {_CONFIGURATION} 2>/dev/null",
+        "unit-states.txt": t"systemctl --no-pager show --property={_UNIT_PROPERTIES} {units}",
+        "units.txt": t"systemctl cat {units} 2>/dev/null",
+        "configuration.txt": t"tail -v -n +1 {_CONFIGURATION} 2>/dev/null",
     }
     for unit in units:
-        commands[f"{unit}.log"] = (
-            f"journalctl --no-pager -q -o short-iso-precise -n {lines} -u {shlex.quote(unit)}"
-        )
+        commands[f"{unit}.log"] = t"journalctl --no-pager -q -o short-iso-precise -n {lines} -u {unit}"
     files = []
     value_filter = safe_values.Filter()
     filters = {
@@ -120,7 +116,7 @@ def collect_machine_files(
     try:
         with ssh.connect(host, state.known_hosts) as client:
             for name, command in commands.items():
-                if text := machines.as_root(client, host, f"exec 2>&1; {command}; true"):
+                if text := machines.as_root(client, host, t"exec 2>&1; {command}; true"):
                     if name in filters and len(text) > _MAX_CONFIGURATION_CHARACTERS:
                         files.append(
                             (f"machines/{host.name}/{name}", "This is left out, because it is too large.\n")

@@ -1,6 +1,5 @@
 """Sends requests to volume-backup and volume-store over SSH. A reply describes only its own machine."""
 
-import shlex
 from collections.abc import Collection, Iterable
 
 import msgspec
@@ -11,6 +10,7 @@ from kubeforge import errors, fan_out
 from kubeforge.inventory import members, model
 from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 _PROGRAMS = "/opt/kubeforge/venv/bin"
@@ -118,7 +118,7 @@ class Agents:
         return {outcome.item: outcome.result() for outcome in outcomes if not outcome.error}
 
     def run_script(
-        self, name: str, script: str, stdin: str, seconds: float = ssh.SCRIPT_TIMEOUT_SECONDS
+        self, name: str, script: shell.Script, stdin: str, seconds: float = ssh.SCRIPT_TIMEOUT_SECONDS
     ) -> str:
         if (machine := self.inventory.find_machine(name) or self.leaving.get(name)) is None:
             raise Unreachable([f"{name} is not in the inventory"])
@@ -132,7 +132,7 @@ class Agents:
 
     def _ask(self, name: str, program: str, request: msgspec.Struct) -> messages.Reply:
         seconds = ssh.SCRIPT_TIMEOUT_SECONDS if isinstance(request, _BRIEF_REQUESTS) else _TRANSFER_SECONDS
-        script = f"exec {shlex.quote(f'{_PROGRAMS}/{program}')} --request"
+        script = t"exec {_PROGRAMS}/{program} --request"
         text = self.run_script(name, script, msgspec.json.encode(request).decode(), seconds)
         try:
             reply = records.decode(text, messages.Reply)

@@ -17,7 +17,7 @@ from kubeforge.volumes import deletion, listing
 
 type Progress = Callable[[str, str], None]
 _MACHINE_KEYS = "/etc/kubernetes/pki/volume-backup.keys"
-_WRITE_KEYS = f"set -e; umask 077; f={_MACHINE_KEYS}; cat >$f.new; sync $f.new; mv $f.new $f"
+_WRITE_KEYS = t"set -e; umask 077; f={_MACHINE_KEYS}; cat >$f.new; sync $f.new; mv $f.new $f"
 _PARALLEL_NODES = 8
 
 

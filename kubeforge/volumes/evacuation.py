@@ -8,7 +8,6 @@ import collections
 import contextlib
 import datetime
 import itertools
-import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -26,9 +25,6 @@ BATCH_BYTES: Final = 24 << 20
 """Of one request. In base64, this stays well below the limit of a command's output."""
 _PARALLEL_VOLUMES: Final = 4
 _MAX_ROUNDS: Final = 3
-_LIST_RECORDS: Final = (
-    'cd {} 2>/dev/null || exit 0; for record in pvc-*/copies/*; do [ ! -f "$record" ] || echo "$record"; done'
-)
 
 
 class Stranded(msgspec.Struct, frozen=True, kw_only=True, order=True):
@@ -81,7 +77,10 @@ def assess(agents: agent_calls.Agents, leaving: Collection[str]) -> Assessment:
 
 def _assess_without_service(agents: agent_calls.Agents, leaving: Collection[str]) -> Assessment:
     """Turning volume backups off removes volume-store, and keeps the copies."""
-    script = _LIST_RECORDS.format(shlex.quote(f"{agents.inventory.settings.backup.machine_target}/volumes"))
+    script = (
+        t"cd {agents.inventory.settings.backup.machine_target}/volumes 2>/dev/null || exit 0; "
+        t'for record in pvc-*/copies/*; do [ ! -f "$record" ] || echo "$record"; done'
+    )
     outcomes = fan_out.outcomes(
         lambda name: agents.run_script(name, script, ""),
         agents.stores,

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge.preflight import facts, selinux
+from kubeforge.ssh import shell
 from tests.emulated import emulated_machine
 
 _ROOT = Path(__file__).parents[2]
@@ -82,7 +83,9 @@ def test_preflight_sees_enforcing_selinux_until_its_remedy_has_run(tmp_path: Pat
         selinux.SET_PERMISSIVE_AT_BOOT,
     )
     # The VM has this computer's files, which may say that it is a container.
-    script = "rm -f /.dockerenv\n" + "".join(f"{step}\necho next step\n{selinux.SCRIPT}" for step in steps)
+    script = "rm -f /.dockerenv\n" + "".join(
+        f"{step}\necho next step\n{shell.render(selinux.SCRIPT)}" for step in steps
+    )
     output = _run_with_policy(script, tmp_path)
     assert [facts.parse(text).selinux_enforcement for text in output.split("next step")[1:]] == [
         selinux.Enforcement(now=True, by_config=True),

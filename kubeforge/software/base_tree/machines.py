@@ -5,22 +5,22 @@ them to the next one in waves. The link follows when the cluster has passed its 
 """
 
 import hashlib
-import shlex
 from collections.abc import Callable
 from pathlib import Path
+from string.templatelib import Template
 
 import paramiko
 
 from kubeforge import resources
-from kubeforge.inventory import connection, model
+from kubeforge.inventory import model
 from kubeforge.software.base_tree import build, contents
 from kubeforge.software.base_tree import locks as base_trees
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing, limits
+from kubeforge.ssh import framing, limits, shell
 
 _TRANSFER_SECONDS = 1800.0
 _CHUNK_BYTES = 1 << 20
-_IS_INTACT = """
+_IS_INTACT = t"""
 [ -e "$tree/complete" ] && "$tree/bin/python3" -IS -c '
 import json, os, sys
 os.chdir(sys.argv[1])
@@ -29,7 +29,7 @@ with open("sizes.json") as file:
 ' "$tree" 2>/dev/null"""
 # Two versions of nft can crash on each other's rules, and iptables has two back ends, so the machine's own
 # programs stay in charge if they work. 1.0.1 is the oldest nft that kube-proxy supports, and it needs JSON.
-_LINK = """
+_LINK = Template("""
 on_host() { env PATH="$host_path" "$@" 2>/dev/null; }
 provide() {
   works=$1; shift
@@ -45,8 +45,8 @@ case $(on_host nft --version) in
 esac
 provide "$(on_host iptables --version >/dev/null && echo yes)" "$tree"/libexec/ip*tables*
 [ -e "$link/../complete" ] || { ln -sfn "$tree/bin" "$link" && sync -f "$tree"; }
-"""
-_INSTALL = """
+""")
+_INSTALL = Template("""
 set -e; umask 022
 mkdir -p "$root"; rm -rf "$root"/.partial-*
 work=$(mktemp -d "$root/.partial-XXXXXX"); trap 'rm -rf "$work"' EXIT
@@ -60,9 +60,9 @@ bin/python3 -I -c 'import bz2, ctypes, lzma, sqlite3, ssl, uuid, zlib'
 bin/haproxy -v; bin/keepalived --version; bin/ip -V; libexec/nft --version; libexec/iptables --version
 bin/python3 -I -m compileall -q -j 0 --invalidation-mode unchecked-hash -f lib >&2
 sync -f .; : >complete; sync -f .
-"""
+""")
 # /proc shows paths without their links, so only a tree's name is searched for.
-_PRUNE = """
+_PRUNE = Template("""
 if [ -z "$tree" ]; then rm -f "$link"
 elif [ -e "$tree/complete" ] && [ "$(readlink "$link")" != "$tree/bin" ]; then
   ln -sfn "$tree/bin" "$link.new" && mv -T "$link.new" "$link"
@@ -77,14 +77,14 @@ for other in "$root"/* "$root"/.partial-*; do
 done
 rmdir "$root" "$top" 2>/dev/null
 true
-"""
+""")
 
 
-def _variables(location: str, **more: object) -> str:
+def _variables(location: str, **more: str | int) -> Template:
     link = resources.collection_module("protocol").BUNDLED
     values = {"root": contents.ROOT, "tree": location, "link": link, "units": "/etc/systemd/system", **more}
     values["host_path"] = contents.HOST_PATH
-    return "".join(f"{name}={shlex.quote(str(value))}\n" for name, value in values.items())
+    return shell.lines(t"{name}={value}" for name, value in values.items())
 
 
 def ensure(
@@ -95,7 +95,7 @@ def ensure(
     Raises: ssh.Unreachable, and what `get_tree` raises.
     """
     with ssh.connect(machine, known_hosts) as client:
-        script = f"{_variables(location)}{_IS_INTACT} || {{ echo missing; exit; }}{_LINK}"
+        script = t"{_variables(location)}{_IS_INTACT} || {{ echo missing; exit; }}{_LINK}"
         if ssh.run_as_root(client, machine, script).strip() != "missing":
             return False
         _send(client, machine, get_tree())
@@ -108,9 +108,7 @@ def _send(client: paramiko.SSHClient, machine: model.Machine, tree: base_trees.T
     variables = _variables(
         tree.lock.location, size=len(unpacker), checksum=hashlib.sha256(upload).hexdigest()
     )
-    command, password = connection.wrap_as_root(
-        machine, connection.shell_command(variables + _INSTALL + _LINK)
-    )
+    command, password = shell.wrap_as_root(machine, shell.with_path(variables + _INSTALL + _LINK))
     try:
         running = framing.Command(client, command, _TRANSFER_SECONDS)
         running.limit(_TRANSFER_SECONDS, limits.MAX_OUTPUT_BYTES)

@@ -6,6 +6,7 @@ import pytest
 
 from control_plane.apiserver.storage import loss_guard
 from kubeforge.preflight import datastore_state
+from kubeforge.ssh import shell
 from tests.support.waiting import eventually
 
 
@@ -20,7 +21,8 @@ def reported_state(file, record):
     """Runs the installer's script with this test's paths."""
     (unit := file.with_name("unit")).write_text(f"--datastore=sqlite://{file}")
     script = (
-        datastore_state.SCRIPT.replace(datastore_state.SQLITE_FILE, str(file))
+        shell.render(datastore_state.SCRIPT)
+        .replace(datastore_state.SQLITE_FILE, str(file))
         .replace("/var/lib/kubeforge/kube-apiserver", str(record))
         .replace("/etc/systemd/system/kube-apiserver.service", str(unit))
     )

@@ -25,9 +25,10 @@ from kubeforge.backups import restore_preparation
 from kubeforge.cli import error_reporting, kubeconfig
 from kubeforge.commands import installation, pipeline
 from kubeforge.config import schema
-from kubeforge.inventory import connection, load, model
+from kubeforge.inventory import load, model
 from kubeforge.pki import issuing as pki
 from kubeforge.remote_state import lock
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from kubeforge.status import cluster_status
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
@@ -200,7 +201,7 @@ def test_revocation_during_a_restore_has_to_be_repeated(running, code, tmp_path,
     holder = lock.Holder(who="ana@laptop", since="now", what=running, run="1")
     (tmp_path / "lock").write_bytes(msgspec.json.encode(holder))
     monkeypatch.setattr(lock, "FILE", tmp_path / "lock")
-    monkeypatch.setattr(connection, "wrap_as_root", lambda machine, command: (command, ""))
+    monkeypatch.setattr(shell, "wrap_as_root", lambda machine, command: (command, ""))
     monkeypatch.setattr(api_session, "run", lambda *_: (1, ()))
     local = model.Machine(
         name="cp1", address="127.0.0.1", groups=("control_plane",), variables={"ansible_connection": "local"}

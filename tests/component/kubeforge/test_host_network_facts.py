@@ -1,6 +1,7 @@
 """Preflight's script reads what the real `ip` prints, in a network namespace."""
 
 from kubeforge.preflight import host_network
+from kubeforge.ssh import shell
 from tests.component.netns import Namespaces
 
 
@@ -20,7 +21,9 @@ def test_stacked_interfaces_and_routes_of_all_tables_are_read():
             "route add 10.244.6.0/24 via 192.0.2.6 proto 157",
             "route add fd00:7::/64 dev lan",
         )
-        host = host_network.parse(machine.exec("sh", "-c", host_network.SCRIPT + "true").splitlines())
+        host = host_network.parse(
+            machine.exec("sh", "-c", shell.render(host_network.SCRIPT) + "true").splitlines()
+        )
     finally:
         spaces.close()
     assert host.mtus[host.interface_of("192.0.2.5")] == 1400

@@ -61,7 +61,7 @@ def test_other_commands_work_beside_a_kept_process(worker):
     with worker.keep_process():
         worker.call()
         with ssh.connect(worker.machine, worker.server.known_hosts) as client:
-            assert ssh.run(client, "echo hello").stdout == "hello\n"
+            assert ssh.run(client, t"echo hello").stdout == "hello\n"
 
 
 def test_interrupt_ends_the_kept_process(worker):

@@ -11,6 +11,7 @@ from kubeforge import resources
 from kubeforge.inventory import load, model
 from kubeforge.rollout import leadership
 from kubeforge.ssh import client as ssh
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.support.waiting import eventually
@@ -36,8 +37,8 @@ class Schedulers:
         self.processes[name].terminate()
         self.processes[name].wait(60)
 
-    def run_as_root(self, _: object, machine: model.Machine, script: str) -> str:
-        if "restart" in script:
+    def run_as_root(self, _: object, machine: model.Machine, script: shell.Script) -> str:
+        if "restart" in shell.render(script):
             self.restarted.append(machine.name)
             self.stop(machine.name)
         return f"host-{machine.name}\n"

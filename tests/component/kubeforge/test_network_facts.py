@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from kubeforge.preflight import facts
+from kubeforge.ssh import shell
 
 NETWORK = """
 mount -t sysfs sysfs /sys
@@ -33,7 +34,7 @@ def test_addresses_routes_and_ports_are_those_that_ip_and_ss_show(tmp_path):
     for name in ("awk", "sed", "head", "cat", "grep"):
         (tmp_path / name).symlink_to(shutil.which(name))
     command = shlex.join(
-        [sys.executable, "-c", LISTEN, facts.SCRIPT, "/usr/bin:/usr/sbin:/sbin", str(tmp_path)]
+        [sys.executable, "-c", LISTEN, shell.render(facts.SCRIPT), "/usr/bin:/usr/sbin:/sbin", str(tmp_path)]
     )
     output = subprocess.run(
         ["unshare", "--net", "--mount", "sh", "-ec", NETWORK + command],
@@ -67,7 +68,14 @@ def test_vpn_interface_and_wildcard_search_domain_are_found(tmp_path):
     (tmp_path / "hosts").write_text(f"192.0.2.7 {name} {name}.\n")
     script = NETWORK + "ip tuntap add tailscale0 mode tun\n"
     script += "".join(f"mount --bind {tmp_path}/{name} /etc/{name}\n" for name in ("resolv.conf", "hosts"))
-    command = ["unshare", "--net", "--mount", "sh", "-ec", f"{script}set +e\n{facts.SCRIPT}\ntrue"]
+    command = [
+        "unshare",
+        "--net",
+        "--mount",
+        "sh",
+        "-ec",
+        f"{script}set +e\n{shell.render(facts.SCRIPT)}\ntrue",
+    ]
     host = facts.parse(subprocess.run(command, capture_output=True, text=True, check=True).stdout).host
     assert (host.tunnels, host.wildcard_domains) == (("tailscale0",), ("b.example",))
     assert host.search_domains == ("a.example", "b.example")

@@ -10,6 +10,7 @@ import yaml
 from kubeforge.change import consent
 from kubeforge.commands.decisions import node_defaults
 from kubeforge.preflight import facts, moved_data
+from kubeforge.ssh import shell
 from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec
 from tests.component.kubeforge.builtin_cluster import cluster as cluster
 
@@ -74,7 +75,7 @@ def test_facts_have_the_installed_reservation_and_handler(
     (tmp_path / "config.toml").write_text(f'  [plugins."cri".containerd.runtimes.{handler}]\n')
     (tmp_path / "kubelet.service").write_text(f"ExecStart=kubelet \\\n  {flag}\n")
     script = moved_data.UNIT_FLAG.replace("/etc/systemd/system", str(tmp_path))
-    script += facts.SCRIPT[facts.SCRIPT.index("echo nvidia_handler") :]
+    script += shell.render(facts.SCRIPT)[shell.render(facts.SCRIPT).index("echo nvidia_handler") :]
     script = script.replace("/var/lib/kubelet", str(tmp_path)).replace("/etc/containerd", str(tmp_path))
     found = facts.parse(
         subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stdout

@@ -36,7 +36,7 @@ def server(tmp_path, monkeypatch):
 
 def echo(server, machine):
     with ssh.connect(machine, server.known_hosts) as client:
-        return ssh.run(client, "cat", "hello").stdout
+        return ssh.run(client, t"cat", "hello").stdout
 
 
 def failure(server, machine):
@@ -100,7 +100,7 @@ def test_session_opens_although_the_server_still_counts_the_previous_one(server,
     proxy = f"ProxyCommand {sys.executable} {tmp_path}/proxy.py %p"
     machine = server.machine(f"{server.host_block()}IdentityFile {server.key}\n{proxy}")
     with ssh.connect(machine, server.known_hosts) as client:
-        assert [ssh.run(client, f"echo {number}").stdout for number in (1, 2)] == ["1\n", "2\n"]
+        assert [ssh.run(client, t"echo {number}").stdout for number in (1, 2)] == ["1\n", "2\n"]
     assert echo(server, machine) == "hello"
     assert server.logins() == 1
 
@@ -245,19 +245,19 @@ def test_lost_connection_is_not_reported_as_a_failed_command(server):
         ssh.connect(server.machine(), server.known_hosts) as client,
     ):
         server.stop()
-        ssh.run(client, "true")
+        ssh.run(client, t"true")
 
 
 def test_large_streams_pass_in_both_directions_at_once(server):
     server.start()
     machine, data = server.machine(ansible_user=server.user), os.urandom(8 << 20).hex()
     with ssh.connect(machine, server.known_hosts) as client:
-        output = ssh.run(client, "tee /dev/null; head -c 300000 /dev/zero >&2; exit 255", data)
+        output = ssh.run(client, t"tee /dev/null; head -c 300000 /dev/zero >&2; exit 255", data)
         assert (output.code, len(output.stderr)) == (255, 300000)
         assert hashlib.sha256(output.stdout.encode()).digest() == hashlib.sha256(data.encode()).digest()
         machine.variables["ansible_user"] = "root"  # no sudo
         with pytest.raises(ssh.Unreachable, match="disk is full"):
-            nodes.run_script_with_input(client, machine, "echo disk is full >&2; exit 1", [data.encode()])
+            nodes.run_script_with_input(client, machine, t"echo disk is full >&2; exit 1", [data.encode()])
 
 
 def test_client_still_offers_paramikos_interface(server):
@@ -312,7 +312,7 @@ def test_ansible_logs_in_with_an_alias_from_the_file_that_ansible_cfg_names(serv
     (machine,) = inventory.machines
     state = states.ClusterState(tmp_path / "state")
     with ssh.connect(machine, state.known_hosts) as client:
-        assert ssh.run(client, "echo $SSH_CONNECTION").stdout.split()[-1] == str(server.port)
+        assert ssh.run(client, t"echo $SSH_CONNECTION").stdout.split()[-1] == str(server.port)
     host = variables.host_variables(inventory, machine, state, {})
     states.write_atomic(state.ansible_dir / "inventory.yml", json.dumps({"all": {"hosts": {"node1": host}}}))
     play = [{"hosts": "all", "tasks": [{"ansible.builtin.raw": f"touch {tmp_path}/reached"}]}]
@@ -336,5 +336,5 @@ def test_closing_a_connection_keeps_others_through_the_same_jump_host(server, pr
         assert echo(server, first) == "hello"
         with ssh.connect(second, server.known_hosts) as client:
             masters.close_idle()
-            assert ssh.run(client, "cat", "hello").stdout == "hello"
+            assert ssh.run(client, t"cat", "hello").stdout == "hello"
         assert server.logins() == 4

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import ipaddress
 import random
-import shlex
 import sys
 from pathlib import Path
 from typing import Any
@@ -60,7 +59,7 @@ async def test_reencryption_accepts_a_secret_that_keeps_changing(
 
 
 def test_forged_mirror_pod_restarts_only_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    commands: list[str] = []
+    commands: list[list[str]] = []
     monkeypatch.setattr("kubeforge.ssh.client.connect", lambda *_: contextlib.nullcontext())
     monkeypatch.setattr("kubeforge.ssh.client.run_as_root", lambda _, __, text: commands.append(text))
     inventory = load_inventory(tmp_path)
@@ -68,7 +67,7 @@ def test_forged_mirror_pod_restarts_only_itself(tmp_path: Path, monkeypatch: pyt
     node_by_node.restart_static_pods(
         inventory, states.ClusterState(tmp_path), inventory.machines[0].name, [pod]
     )
-    assert shlex.split(commands[0])[5:] == ["team/p"]
+    assert commands[0][5:] == ["team/p"]
 
 
 async def test_pod_with_two_pdbs_does_not_keep_others_from_being_evicted(api: Client) -> None:  # noqa: F811

@@ -73,7 +73,7 @@ def test_new_host_key_is_accepted_only_for_a_replaced_machine(apply, tmp_path):
         machine = inventory.find_machine("w1")
         variables = machine.variables | server.machine(ansible_user=server.user).variables
         with ssh.connect(msgspec.structs.replace(machine, variables=variables), server.known_hosts) as client:
-            return ssh.run(client, "echo in").stdout
+            return ssh.run(client, t"echo in").stdout
 
     try:
         server.start()

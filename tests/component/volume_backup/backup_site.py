@@ -22,6 +22,7 @@ from control_plane.api.node_storage import NODE_LABEL
 from control_plane.lib.volume_copies import messages, records
 from kubeforge import api_session, progress
 from kubeforge.inventory import load
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from kubeforge.state import volume_keys
 from kubeforge.volumes import agents, copies, observation, planning, selection, transfer
@@ -55,14 +56,15 @@ class LocalAgents(agents.Agents):
     down: frozenset[str] = frozenset()
     before: Callable[[str, str], None] = staticmethod(lambda name, request: None)
 
-    def run_script(self, name: str, script: str, stdin: str, seconds: float = 0) -> str:
+    def run_script(self, name: str, script: shell.Script, stdin: str, seconds: float = 0) -> str:
         self.before(name, stdin)
         if name in self.down:
             raise agents.Unreachable([f"{name} is down"])
-        if "volume-backup.keys" in script:
+        if "volume-backup.keys" in shell.render(script):
             (self.site.pki / "volume-backup.keys").write_text(stdin)
             return ""
-        command = self.site.store_command() if "volume-store" in script else self.site.node_command(name)
+        is_store = "volume-store" in shell.render(script)
+        command = self.site.store_command() if is_store else self.site.node_command(name)
         return subprocess.run([*command, "--request"], input=stdin, text=True, stdout=-1, check=True).stdout
 
 

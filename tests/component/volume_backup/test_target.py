@@ -16,6 +16,7 @@ from control_plane.services.volume_store import __main__ as volume_store
 from control_plane.services.volume_store import repositories
 from kubeforge import errors
 from kubeforge.cli import common, volume_actions
+from kubeforge.ssh import shell
 from kubeforge.volumes import agents, copies, evacuation, listing
 from tests.component.volume_backup.backup_site import Killed, LocalAgents, Site
 
@@ -38,11 +39,11 @@ class WithLeavingMachine(LocalAgents):
         self._config = site.directory / "old.json"
         self._config.write_text(json.dumps(site.store_config | {"target": str(directory)}))
 
-    def run_script(self, name: str, script: str, stdin: str, seconds: float = 0) -> str:
-        if "--request" not in script:
+    def run_script(self, name: str, script: shell.Script, stdin: str, seconds: float = 0) -> str:
+        if "--request" not in (text := shell.render(script)):
             target = str(self._directory) if name == OLD else self.site.target
-            script = script.replace(self.inventory.settings.backup.machine_target, target)
-            return subprocess.check_output(["sh", "-c", script], text=True)
+            text = text.replace(self.inventory.settings.backup.machine_target, target)
+            return subprocess.check_output(["sh", "-c", text], text=True)
         if name != OLD or name in self.down:
             return super().run_script(name, script, stdin)
         command = [*self.site.store_command()[:-1], f"--config={self._config}", "--request"]

@@ -12,6 +12,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import etcd_member, sy
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from kubeforge.backups import etcd_health
+from kubeforge.ssh import shell
 
 
 def member_list(*numbers: int) -> list[dict[str, Any]]:
@@ -150,7 +151,7 @@ def test_status_promises_to_rejoin_the_members_that_up_rejoins():
 @pytest.mark.parametrize(("log", "is_damaged"), [(HEALTHY, False), (HEALTHY + OUTDATED, True)])
 def test_status_takes_only_a_fatal_error_for_damage(tmp_path, log, is_damaged):
     (tmp_path / "log").write_text(log)
-    script = f"etcdctl() {{ false; }}; journalctl() {{ cat log; }}; {etcd_health.SCRIPT}"
+    script = f"etcdctl() {{ false; }}; journalctl() {{ cat log; }}; {shell.render(etcd_health.SCRIPT)}"
     output = subprocess.check_output(["sh", "-c", script], cwd=tmp_path, env={"PATH": os.defpath}, text=True)
     assert etcd_health.parse(output.splitlines()).is_damaged == is_damaged
 

@@ -6,6 +6,7 @@ import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import undo
 
 from kubeforge.software import installed, packages
+from kubeforge.ssh import shell
 
 
 def unit_text(version):
@@ -23,7 +24,11 @@ def test_only_a_wave_that_has_not_passed_its_checks_is_reverted(
     undo.record_file(str(unit), unit_text("1.33.4").encode())
     unit.write_text(unit_text("1.33.4"))
     undo.write(undo.read() | {"healthy": has_passed_checks})
-    script = installed.SCRIPT.replace("/etc/", f"{tmp_path}/etc/").replace("/run/", f"{tmp_path}/run/")
+    script = (
+        shell.render(installed.SCRIPT)
+        .replace("/etc/", f"{tmp_path}/etc/")
+        .replace("/run/", f"{tmp_path}/run/")
+    )
     output = subprocess.check_output(["sh", "-c", f"systemctl() {{ echo 0; }}\n{script}"], text=True)
     kubelet = installed.parse(output.splitlines())["kubelet"]
     assert (kubelet.version, kubelet.reverted_version) == ("1.33.4", expected)

@@ -17,6 +17,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 from kubeforge.software import installed
+from kubeforge.ssh import shell
 
 PYTHON = "3.15"
 
@@ -77,7 +78,7 @@ def test_version_of_a_running_program_is_not_pruned(root, monkeypatch):
 def test_version_of_a_running_program_is_reported(root, tmp_path):
     (tmp_path / "units").mkdir()
     (tmp_path / "units/etcd.service").write_text(f"ExecStart={root}/software/etcd-3.6.14-b/etcd\n")
-    script = installed.SCRIPT.replace("/etc/systemd/system", f"{tmp_path}/units")
+    script = shell.render(installed.SCRIPT).replace("/etc/systemd/system", f"{tmp_path}/units")
     with running(root / "software/etcd-3.5.33-a/etcd") as etcd:
         script = f"systemctl() {{ echo {etcd.pid}; }}\n{script.replace('/opt/kubeforge', str(root))}"
         output = subprocess.check_output(["sh", "-c", script], text=True)

@@ -17,6 +17,7 @@ from kubeforge.config import hardening
 from kubeforge.inventory import load, model
 from kubeforge.pki import encryption, rotation
 from kubeforge.pki import issuing as pki
+from kubeforge.ssh.shell import render
 from kubeforge.state import local as states
 
 ADDRESS = "192.0.2.11"
@@ -64,7 +65,8 @@ def read_static_pods(tmp_path, monkeypatch):
     monkeypatch.setattr(machines, "ADMIN_KUBECONFIG", str(tmp_path / "admin.conf"))
 
     def shell(script):
-        return "" if "systemctl" in script else subprocess.check_output(["sh", "-c", script], text=True)
+        text = render(script)
+        return "" if "systemctl" in text else subprocess.check_output(["sh", "-c", text], text=True)
 
     def read_survey(
         api="",
@@ -425,7 +427,7 @@ def test_adoption_reports_unit_hardening_timers_and_gates_it_does_not_keep(read_
 )
 def test_docker_etcd_wrapper_script_is_not_mistaken_for_etcd(version, expected):
     def shell(script):
-        return f"ZXRjZAA=\nQT1iAA==\n{version}\n" if "--value etcd" in script else ""
+        return f"ZXRjZAA=\nQT1iAA==\n{version}\n" if "--value etcd" in render(script) else ""
 
     machine = model.Machine(name="cp1", address=ADDRESS, groups=(), variables={})
     assert [program.version for program in machines.read(machine, shell).programs.values()] == expected
@@ -554,7 +556,7 @@ def test_worker_is_an_etcd_member_only_if_an_api_server_uses_it(read_static_pods
 def test_malformed_survey_names_the_machine(output, script_text):
     machine = model.Machine(name="w1", address="192.0.2.21", groups=(), variables={})
     try:
-        machines.read(machine, lambda script: output if script_text in script else "")
+        machines.read(machine, lambda script: output if script_text in render(script) else "")
     except errors.MachineError as error:
         assert "w1" in error.message
 

@@ -8,6 +8,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.adoption import machines
 from kubeforge.inventory import model
+from kubeforge.ssh.shell import render
 
 
 def encode(text):
@@ -23,7 +24,8 @@ def test_aliases_that_expand_to_gigabytes_give_an_empty_configuration():
 def test_endless_chain_of_referenced_files_names_the_machine():
     numbers = itertools.count()
 
-    def shell(script):
+    def shell(template):
+        script = render(template)
         if "= kubelet ]" in script:
             return f"{encode('kubelet' + chr(0) + '--config=/0')}\n{encode('')}\nKubernetes v1.34.3"
         if not script.lstrip().startswith("for file in /") or "/etc/" in script:

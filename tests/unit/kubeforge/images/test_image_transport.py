@@ -38,12 +38,12 @@ def test_large_files_are_uploaded_and_downloaded_over_ssh(server: SshServer, tmp
 
     def upload(client: nodes.paramiko.SSHClient, node: model.Machine) -> str:
         return nodes.run_script_with_input(
-            client, node, "sha256sum; echo $WORD", (_CHUNK for _ in range(chunks))
+            client, node, t"sha256sum; echo $WORD", (_CHUNK for _ in range(chunks))
         )
 
     def download(client: nodes.paramiko.SSHClient, node: model.Machine) -> int:
         return sum(
-            len(part) for part in nodes.stream_script_output(client, node, f"head -c {SIZE} /dev/zero")
+            len(part) for part in nodes.stream_script_output(client, node, t"head -c {SIZE} /dev/zero")
         )
 
     target = machine(server)
@@ -59,7 +59,7 @@ def test_failed_ssh_transfer_reports_reason(server: SshServer, tmp_path: Path) -
             [machine(server)],
             state,
             lambda client, node: nodes.run_script_with_input(
-                client, node, "echo 'no space left' >&2; exit 1", endless
+                client, node, t"echo 'no space left' >&2; exit 1", endless
             ),
         )
     with pytest.raises(errors.MachineError, match=r"SSH authentication as .* failed"):

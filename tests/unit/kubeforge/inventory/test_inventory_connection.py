@@ -7,6 +7,7 @@ import pytest
 from kubeforge.config import schema
 from kubeforge.converge import variables
 from kubeforge.inventory import connection, model
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 
 
@@ -44,11 +45,11 @@ def test_proxy_command_brackets_ipv6_address() -> None:
 
 
 def test_sudo_gets_become_password_on_stdin() -> None:
-    assert connection.wrap_as_root(machine(), "id") == ("sudo -n id", "")
-    command, stdin = connection.wrap_as_root(machine(ansible_become_password="s3cret"), "id")
-    assert command.startswith("sudo -S ") and "s3cret" not in command
+    assert shell.wrap_as_root(machine(), ["id"]) == (["sudo", "-n", "id"], "")
+    command, stdin = shell.wrap_as_root(machine(ansible_become_password="s3cret"), ["id"])
+    assert command[:2] == ["sudo", "-S"] and "s3cret" not in shell.render(command)
     assert stdin.startswith("s3cret\n")
-    assert connection.wrap_as_root(machine(ansible_user="root"), "id") == ("id", "")
+    assert shell.wrap_as_root(machine(ansible_user="root"), ["id"]) == (["id"], "")
 
 
 def test_passwords_reach_ansible_by_environment_not_files(tmp_path: Path) -> None:

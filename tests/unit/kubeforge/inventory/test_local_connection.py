@@ -133,9 +133,9 @@ def test_local_commands_stream_and_do_not_see_the_users_environment(tmp_path, mo
     monkeypatch.setenv("SECRET", "x")
     machine = model.Machine(name="cp1", address="", groups=(), variables={"ansible_connection": "local"})
     with ssh.connect(machine, tmp_path / "known_hosts") as client:
-        output = ssh.run(client, 'cat; echo "bad$SECRET" >&2; exit 3', "a" * 3_000_000)
+        output = ssh.run(client, t'cat; echo "bad$SECRET" >&2; exit 3', "a" * 3_000_000)
         with pytest.raises(TimeoutError):
-            ssh.run(client, "sleep 600", timeout=0.05)
+            ssh.run(client, t"sleep 600", timeout=0.05)
     assert (output.code, len(output.stdout), output.stderr) == (3, 3_000_000, "bad\n")
 
 

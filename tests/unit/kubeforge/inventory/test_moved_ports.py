@@ -10,6 +10,7 @@ from kubeforge.inventory import load, model, moved_ports
 from kubeforge.inventory.importers import flags
 from kubeforge.inventory.importers.tracking import TrackedValue
 from kubeforge.preflight import facts, moved_data
+from kubeforge.ssh import shell
 
 _MONITORED = "monitoring: {enabled: true}"
 _SHIPPED = "logs: {store: loki, url: 'http://192.0.2.1', audit: true}"
@@ -80,7 +81,9 @@ def test_installed_kubelet_keeps_its_root_dir_until_that_is_the_usual_one(tmp_pa
     root.mkdir()
     flag = f"--root-dir={root}".replace("%", "%%")
     (tmp_path / "kubelet.service").write_text(f'ExecStart=kubelet \\\n  "{flag}" \\\n  --v=2\n')
-    script = (moved_data.UNIT_FLAG + moved_data.SCRIPT).replace("/etc/systemd/system", str(tmp_path))
+    script = shell.render(moved_data.UNIT_FLAG + moved_data.SCRIPT).replace(
+        "/etc/systemd/system", str(tmp_path)
+    )
 
     def problems() -> str:
         command = ["sh", "-c", script.replace("/var/lib/kubelet", str(usual))]

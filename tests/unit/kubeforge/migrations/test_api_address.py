@@ -14,6 +14,7 @@ from kubeforge.migrations import api_address, interface, kinds, schedule
 from kubeforge.pki import apiserver_sans, kubeconfig
 from kubeforge.preflight import api_address as api_facts
 from kubeforge.preflight import facts, port_conflicts
+from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from tests.support.manual_names import ROOT
 from tests.unit.kubeforge.migrations.sites import load_inventory
@@ -52,7 +53,7 @@ def machine_facts(tmp_path, url, vip="", addresses=""):
             "keepalived_extra_addresses": [{"address": "10.88.0.200", "interface": "eth2"}],
         }
         (tmp_path / "keepalived/keepalived.conf").write_text(template.render(variables))
-    script = api_facts.SCRIPT.replace("/etc/", f"{tmp_path}/")
+    script = shell.render(api_facts.SCRIPT).replace("/etc/", f"{tmp_path}/")
     return facts.parse(
         subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stdout + addresses
     )

@@ -14,6 +14,7 @@ from kubeforge.converge import http_proxy, pod_networks
 from kubeforge.migrations import interface, kinds, pod_cidr_checks, schedule
 from kubeforge.migrations.pod_cidr_ranges import Target
 from kubeforge.preflight import facts, host_network, immutable_settings
+from kubeforge.ssh import shell
 from tests.unit.kubeforge.migrations.sites import load_inventory
 
 KIND = kinds.KINDS["pod_cidr"]
@@ -79,8 +80,12 @@ def test_facts_have_the_mask_sizes_and_the_ranges_of_a_node(tmp_path):
     ranges = ("10.244.1.0/24", "fd00:10:244:1::/64")
     (tmp_path / "10-kubeforge.conflist").write_bytes(cni_configuration.cni_config(ranges, 1500))
     (tmp_path / "kube-controller-manager.service").write_text("  --node-cidr-mask-size-ipv6=64 \\\n")
-    script = facts.SCRIPT[facts.SCRIPT.index("fixed=") : facts.SCRIPT.index("# Files of other")]
-    script += facts.SCRIPT[facts.SCRIPT.index("echo pod_ranges") :].partition("\n#")[0]
+    script = shell.render(facts.SCRIPT)[
+        shell.render(facts.SCRIPT).index("fixed=") : shell.render(facts.SCRIPT).index("# Files of other")
+    ]
+    script += shell.render(facts.SCRIPT)[shell.render(facts.SCRIPT).index("echo pod_ranges") :].partition(
+        "\n#"
+    )[0]
     for directory in ("/etc/cni/net.d", "/etc/systemd/system", "/var/lib/kubelet"):
         script = script.replace(directory, str(tmp_path))
     found = facts.parse(

@@ -12,6 +12,7 @@ import pytest
 from kubeforge import errors
 from kubeforge.inventory import load
 from kubeforge.preflight import checks, facts, inspection, runtime_paths
+from kubeforge.ssh import shell
 from tests.support.ssh_server import SshServer
 
 _GROUPS = {
@@ -31,7 +32,7 @@ def _refused_machines(directory: Path, runtimes: dict[str, Any]) -> list[str]:
     path = directory / "cluster.yml"
     path.write_text(json.dumps({"all": {"vars": {"kubeforge": {"runtimes": runtimes}}, "children": _GROUPS}}))
     inventory = load.load(path)
-    script = facts.program_checks(runtime_paths.paths(inventory))
+    script = shell.render(facts.program_checks(runtime_paths.paths(inventory)))
     output = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True, timeout=30)
     machine_facts = facts.parse(f"arch=x86_64\n{output.stdout}")
     problems = checks.problems(inventory, {machine.name: machine_facts for machine in inventory.machines})

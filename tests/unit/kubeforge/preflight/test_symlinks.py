@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from kubeforge.preflight import symlinks
+from kubeforge.ssh import shell
 
 
 @pytest.fixture
@@ -20,7 +21,9 @@ def find_hidden(tmp_path, monkeypatch):
     def find(links):
         for name, target in links.items():
             (tmp_path / name).symlink_to(target.format(tmp_path))
-        result = subprocess.run(["sh", "-c", symlinks.script()], capture_output=True, text=True, check=True)
+        result = subprocess.run(
+            ["sh", "-c", shell.render(symlinks.script())], capture_output=True, text=True, check=True
+        )
         assert not result.stderr
         return symlinks.parse(result.stdout.splitlines()) == {needed: hidden}
 

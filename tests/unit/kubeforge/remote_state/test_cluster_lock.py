@@ -1,6 +1,5 @@
 """The lock that all administrators share, held by a real shell on a temporary file."""
 
-import shlex
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,7 +20,7 @@ def acquire_lock(tmp_path: Path) -> Iterator[AcquireLock]:
     processes = []
 
     def acquire(holder: lock.Holder) -> subprocess.Popen[str]:
-        command = shlex.split(lock.command(str(tmp_path / "lock"), lease=1))
+        command = lock.command(str(tmp_path / "lock"), lease=1)
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         processes.append(process)
         assert process.stdin is not None

@@ -129,7 +129,7 @@ def test_ssh_error_without_message_is_reported_by_type(
         paramiko.SSHClient() as client,
         pytest.raises(ssh.Unreachable, match="the connection broke: EOFError"),
     ):
-        machines.as_root(client, machine, "true")
+        machines.as_root(client, machine, t"true")
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from kubeforge.rollout import os_updates
+from kubeforge.ssh import shell
 
 PI = "6.12.25+rpt-rpi-2712 6.12.25+rpt-rpi-v8"
 
@@ -30,6 +31,6 @@ def test_only_a_newer_kernel_of_the_running_flavor_needs_a_reboot(tmp_path, runn
     for name, script in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
-    script = os_updates.NEEDS_REBOOT_SCRIPT.replace("/run/", f"{tmp_path}/")
+    script = shell.render(os_updates.NEEDS_REBOOT_SCRIPT).replace("/run/", f"{tmp_path}/")
     result = subprocess.run(["sh", "-c", script], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=False)
     assert (result.returncode == 0) == needs_reboot

@@ -10,6 +10,7 @@ import pytest
 from kubeforge.config.runtimes import ContainerRuntimeSettings
 from kubeforge.inventory import load
 from kubeforge.software import end_of_life
+from kubeforge.ssh import shell
 
 INVENTORY = load.load(Path(__file__).parents[4] / "inventories" / "local.yml")
 TODAY = datetime.date(2026, 12, 27)
@@ -38,7 +39,11 @@ def test_end_of_life_script_reads_installed_version(tmp_path, program, output, v
         (tmp_path / name).chmod(0o755)
     environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
     result = subprocess.run(
-        ["sh", "-c", end_of_life.SCRIPT], env=environment, capture_output=True, text=True, check=True
+        ["sh", "-c", shell.render(end_of_life.SCRIPT)],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=True,
     )
     assert end_of_life.parse(result.stdout.splitlines()) == ({program: version} if version else {})
 

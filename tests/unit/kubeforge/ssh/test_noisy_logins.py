@@ -5,6 +5,7 @@ import gc
 import hashlib
 import io
 import random
+from string.templatelib import Template
 
 import pytest
 
@@ -14,7 +15,7 @@ from kubeforge.inventory import model
 from kubeforge.preflight import inspection, sudo
 from kubeforge.remote_state import lock, machines
 from kubeforge.ssh import client as ssh
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, shell
 from tests.support.ssh_server import SshServer
 
 NOISY = "echo 'Hello from the login'; printf 'no newline'; echo warning >&2; ({}); c=$?; echo Bye; exit $c"
@@ -39,11 +40,11 @@ def connect(tmp_path):
 def test_command_output_excludes_login_shell_output(connect):
     machine, connection = connect(NOISY)
     with connection as client:
-        assert ssh.run(client, "cat; echo bad >&2; exit 3", "it's 100%") == ssh.Output(
+        assert ssh.run(client, t"cat; echo bad >&2; exit 3", "it's 100%") == ssh.Output(
             3, "it's 100%", "bad\n"
         )
-        assert machines.as_root(client, machine, "echo active") == "active\n"
-        assert b"".join(nodes.stream_script_output(client, machine, "head -c 1000000 /dev/zero")) == bytes(
+        assert machines.as_root(client, machine, t"echo active") == "active\n"
+        assert b"".join(nodes.stream_script_output(client, machine, t"head -c 1000000 /dev/zero")) == bytes(
             1_000_000
         )
 
@@ -72,7 +73,7 @@ def test_sudo_delayed_by_dns_lookup_gives_etc_hosts_hint(connect, tmp_path, monk
     for program, script in {"sudo": "exec sleep 3", "getent": "exit 2"}.items():
         (tmp_path / program).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / program).chmod(0o755)
-    monkeypatch.setattr(sudo, "PROBE", sudo.PROBE.replace("timeout 4", "timeout 0.5"))
+    monkeypatch.setattr(sudo, "PROBE", Template(shell.render(sudo.PROBE).replace("timeout 4", "timeout 0.5")))
     machine, _ = connect(user="admin")
     with pytest.raises(ssh.Unreachable, match=r"sudo is slow because .* does not resolve") as raised:
         inspection.gather_facts(machine, tmp_path / "known_hosts")
@@ -114,8 +115,8 @@ def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypa
         )
         assert (tmp_path / "lock").read_text().startswith('{"who": "ana"')
         machine_lock.release()
-        assert machines.as_root(client, machine, "cat", "state") == "state"
-        assert nodes.run_script_with_input(client, machine, "cat", [b"\n\0tar"]) == "\n\0tar"
+        assert machines.as_root(client, machine, t"cat", "state") == "state"
+        assert nodes.run_script_with_input(client, machine, t"cat", [b"\n\0tar"]) == "\n\0tar"
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EPIPE])
@@ -128,12 +129,12 @@ def test_an_unreadable_archive_is_not_an_ssh_failure(connect, tmp_path):
     machine, connection = connect()
     chunks = (path.read_bytes() for path in [tmp_path / "missing.tar"])
     with pytest.raises(errors.BundleError, match=r"missing\.tar"), connection as client:
-        nodes.run_script_with_input(client, machine, "cat", chunks)
+        nodes.run_script_with_input(client, machine, t"cat", chunks)
 
 
 def test_a_timeout_after_the_login_is_an_ssh_failure(connect):
     with pytest.raises(ssh.Unreachable), connect()[1] as client:
-        running = framing.Command(client, "cat", 0.2)
+        running = framing.Command(client, t"cat", 0.2)
         running.stdout.read()
 
 
@@ -144,7 +145,7 @@ def test_collecting_a_finished_command_prints_no_traceback(connect, monkeypatch)
         monkeypatch.setattr("sys.unraisablehook", unraisable.append)
         gc.disable()
         try:
-            running = framing.Command(client, "true", 30)
+            running = framing.Command(client, t"true", 30)
             running.stdout.read()
             gc.collect(0)  # A full collection finalizes what is created from here on first.
             assert running.wait_for_exit() == (0, "")
@@ -158,7 +159,7 @@ def test_collecting_a_finished_command_prints_no_traceback(connect, monkeypatch)
 def test_input_for_a_command_that_has_exited_is_dropped_so_that_its_error_is_reported(connect):
     _, connection = connect()
     with connection as client:
-        command = framing.Command(client, "echo denied >&2; exit 3", 60)
+        command = framing.Command(client, t"echo denied >&2; exit 3", 60)
         command.stdout.read()
         command.channel.recv_exit_status()
         command.send("x" * 2**22)

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from kubeforge.software.base_tree import machines
+from kubeforge.ssh.shell import render
 
 pytestmark = pytest.mark.parametrize("shell", [("dash",), ("bash", "--posix")], ids=["dash", "bash"])
 OLD, NEW = "0123456789ab", "ba9876543210"
@@ -23,7 +24,7 @@ def run(tmp_path, shell):
     variables = (
         f"root={top}/base tree={top}/base/{NEW} link={top}/bin units={top} host_path={tmp_path}/host\n"
     )
-    return lambda script: subprocess.run([*shell, "-c", variables + script], check=True)
+    return lambda script: subprocess.run([*shell, "-c", variables + render(script)], check=True)
 
 
 @pytest.mark.parametrize(("rejected", "is_bundled"), [("nothing", False), ("-j", True), ("list", True)])
