@@ -9,13 +9,14 @@ Source: opencontainers/image-spec, image-layout.md and image-index.md; moby/dock
 
 import contextlib
 import hashlib
+import io
 import json
 import os
 import shutil
-import subprocess
 import tarfile
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from compression import bz2, gzip, lzma, zlib, zstd
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
@@ -27,6 +28,12 @@ from kubeforge.images import layout, references
 CHUNK = 1 << 18
 _MAX_JSON = 32 << 20
 _COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"BZh": "bzip2", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd"}
+_OPENERS: dict[str, Callable[[Path], io.BufferedIOBase]] = {
+    "gzip": gzip.open,
+    "bzip2": bz2.open,
+    "xz": lzma.open,
+    "zstd": zstd.open,
+}
 _LAYER = "application/vnd.oci.image.layer.v1.tar"
 
 _CONFIG = "application/vnd.oci.image.config.v1+json"
@@ -264,19 +271,17 @@ def _uncompressed_path(path: Path) -> Iterator[Path]:
     if not compression:
         yield path
         return
-    if shutil.which(compression) is None:
-        raise errors.BundleError(
-            f"{path} is compressed with {compression}, which is not installed on this computer",
-            hint=f"install the package {'xz-utils' if compression == 'xz' else compression}",
-        )
-    with tempfile.NamedTemporaryFile(
-        prefix="kubeforge-", suffix=".tar", dir=_temporary_directory()
-    ) as tar_file:
-        result = subprocess.run(
-            [compression, "-dc", str(path)], stdout=tar_file, stderr=subprocess.PIPE, check=False
-        )
-        if result.returncode:
-            raise ValueError((result.stderr.decode(errors="replace").strip().splitlines() or ["damaged"])[-1])
+    with (
+        _OPENERS[compression](path) as source,
+        tempfile.NamedTemporaryFile(
+            prefix="kubeforge-", suffix=".tar", dir=_temporary_directory()
+        ) as tar_file,
+    ):
+        try:
+            shutil.copyfileobj(source, tar_file, CHUNK)
+        except (EOFError, zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
+            raise ValueError(str(error)) from error
+        tar_file.flush()
         yield Path(tar_file.name)
 
 
