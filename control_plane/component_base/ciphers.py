@@ -37,7 +37,9 @@ INSECURE_SUITES = {
     "TLS_RSA_WITH_AES_256_CBC_SHA": "AES256-SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA256": "AES128-SHA256",
 }
-_TLS13 = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
+#: In Go's order. OpenSSL begins with the second, which takes longer for each byte.
+TLS13_SUITES = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
+_TLS13 = set(TLS13_SUITES.split(":"))
 
 
 def openssl_ciphers(names: Iterable[str]) -> str:

@@ -29,7 +29,6 @@ from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib.http import server as http
 from control_plane.lib.tls import chain as tls_chain
 from control_plane.lib.tls import openssl as tls_openssl
-from control_plane.lib.tls import records as tls_records
 lazy from control_plane.api import certificate_names
 
 # A process that serves metrics counts its requests.
@@ -91,7 +90,7 @@ def _server_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     tls_openssl.speed_up_handshakes(context)
-    tls_records.speed_up_records(context)
+    context.set_ciphersuites(ciphers.TLS13_SUITES)
     context.set_ciphers(ciphers.openssl_ciphers(ciphers.GCM_SUITES))
     # A TLS 1.2 ticket would lose the client's intermediate certificates, which every request needs.
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION

@@ -2,16 +2,12 @@
 
 import inspect
 import pkgutil
-import ssl
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from control_plane.apiserver.server import deferred_verification
-from control_plane.lib.tls import chain as tls_chain
-from control_plane.lib.tls import peer_certificate
-from control_plane.lib.tls import records as tls_records
 
 ROOT = Path(__file__).resolve().parents[2]
 #: Each name, and for a callable its first parameters.
@@ -98,29 +94,6 @@ def test_ansible_strategy_has_its_private_results_and_blocked_hosts():
 
 def test_openssl_handle_is_reachable_from_ssl_context():
     assert deferred_verification._self_test_error() == ""
-
-
-def test_private_ssl_object_supports_read_write_and_peer_chain():
-    certificate, key = deferred_verification._untrusted_certificate()
-    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls_chain.load(server, key + certificate.encode())
-    client.check_hostname, client.verify_mode, client.sslobject_class = (
-        False,
-        ssl.CERT_NONE,
-        tls_records.DirectSSLObject,
-    )
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_end, server_end = (
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
-    for end in (client_end, server_end):
-        with pytest.raises(ssl.SSLWantReadError):
-            end.do_handshake()
-    client_end.write(b"ping")
-    server_end.write(server_end.read(4))
-    assert client_end.read(4) == b"ping"
-    assert peer_certificate._unverified_chain(client_end) == [ssl.PEM_cert_to_DER_cert(certificate)]
 
 
 def test_re2_matches_without_building_a_match_object():

@@ -14,10 +14,9 @@ import ssl
 import msgspec
 
 from control_plane.apiserver.server import deferred_verification, sni_certificates
-from control_plane.component_base.ciphers import openssl_ciphers
+from control_plane.component_base.ciphers import TLS13_SUITES, openssl_ciphers
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.lib.tls import openssl as tls_openssl
-from control_plane.lib.tls import records as tls_records
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +72,7 @@ def _context_for_certificate(settings: TLSSettings, certificate_file: str, key_f
     context.minimum_version = VERSIONS[settings.min_version]
     context.set_ciphers(openssl_ciphers(settings.cipher_suites))
     tls_openssl.speed_up_handshakes(context)
-    tls_records.speed_up_records(context)
+    context.set_ciphersuites(TLS13_SUITES)
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     # With OP_NO_TICKET, a TLS 1.3 ticket only names a session in this process's cache. A self-contained
     # ticket would lose the client's intermediates, and parsing its certificate costs what resumption saves.

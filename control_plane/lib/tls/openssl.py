@@ -4,10 +4,11 @@
 pointer leads to mapped memory, and that OpenSSL reports the settings that Python made. If it fails, contexts
 keep the system's defaults.
 
-Source: SSL_CTX_set1_groups_list(3), SSL_CTX_set_mode(3), Modules/_ssl.c (PySSLContext).
+Source: SSL_CTX_set_mode(3), Modules/_ssl.c (PySSLContext).
 """
 
 import _ssl
+import contextlib
 import ctypes
 import functools
 import ssl
@@ -19,11 +20,10 @@ _SSL_CTX_SIZE: Final = 2048
 _VERIFY_MODES: Final = {ssl.CERT_NONE: 0, ssl.CERT_OPTIONAL: 1, ssl.CERT_REQUIRED: 3}
 _CTRL_MODE: Final = 33
 _CTRL_SET_SESS_CACHE_SIZE: Final = 42
-_CTRL_SET_GROUPS_LIST: Final = 92
 _MODE_NO_AUTO_CHAIN: Final = 8
 #: Go's order of key exchange groups. The first list that OpenSSL accepts is used: the post-quantum group
 #: needs version 3.5. If neither is accepted, as in FIPS mode, the system's list stays.
-_GROUPS: Final = (b"*X25519MLKEM768/*X25519:P-256/P-384:P-521", b"X25519:P-256:P-384:P-521")
+_GROUPS: Final = ("*X25519MLKEM768/*X25519:P-256/P-384:P-521", "X25519:P-256:P-384:P-521")
 
 
 def speed_up_handshakes(context: ssl.SSLContext) -> None:
@@ -33,23 +33,17 @@ def speed_up_handshakes(context: ssl.SSLContext) -> None:
     handshake. By default OpenSSL also completes its own chain from the trusted CAs, which the peer then has
     to parse. Intermediates in the certificate file are still sent.
     """
-    if (openssl := load_library()) is None:
-        return
-    openssl.SSL_CTX_ctrl(ssl_ctx_pointer(context), _CTRL_MODE, _MODE_NO_AUTO_CHAIN, None)
     for groups in _GROUPS:
-        if openssl.SSL_CTX_ctrl(ssl_ctx_pointer(context), _CTRL_SET_GROUPS_LIST, 0, groups):
+        with contextlib.suppress(ssl.SSLError):
+            context.set_groups(groups)
             break
-    openssl.ERR_clear_error()
+    if (openssl := load_library()) is not None:
+        openssl.SSL_CTX_ctrl(ssl_ctx_pointer(context), _CTRL_MODE, _MODE_NO_AUTO_CHAIN, None)
 
 
 def limit_session_cache(context: ssl.SSLContext, sessions: int) -> None:
     if (openssl := load_library()) is not None:
         openssl.SSL_CTX_ctrl(ssl_ctx_pointer(context), _CTRL_SET_SESS_CACHE_SIZE, sessions, None)
-
-
-def set_tls13_suites(context: ssl.SSLContext, suites: bytes) -> None:
-    if (openssl := load_library()) is not None:
-        openssl.SSL_CTX_set_ciphersuites(ssl_ctx_pointer(context), suites)
 
 
 def ssl_ctx_pointer(context: ssl.SSLContext) -> ctypes.c_void_p:
@@ -64,7 +58,6 @@ def load_library() -> ctypes.CDLL | None:
     try:
         openssl = ctypes.CDLL(getattr(_ssl, "__file__", None))
         openssl.SSL_CTX_ctrl.argtypes = [ctypes.c_void_p, ctypes.c_int, ctypes.c_long, ctypes.c_char_p]
-        openssl.ERR_clear_error.restype = None
         if not _is_address_mapped(ssl_ctx_pointer(context).value or 0):
             return None
         for mode, expected_value in _VERIFY_MODES.items():

@@ -5,9 +5,6 @@ import ssl
 
 import msgspec
 
-#: ``_ssl.ENCODING_DER``
-_DER = 2
-
 
 class PeerCertificate(msgspec.Struct, frozen=True):
     """An unverified client certificate. The handshake only proves that the client holds its key.
@@ -29,13 +26,4 @@ def presented_certificate(ssl_object: ssl.SSLObject) -> PeerCertificate | None:
     leaf = ssl_object.getpeercert(True)
     if not leaf:
         return None
-    return PeerCertificate(leaf, tuple(der for der in _unverified_chain(ssl_object) if der != leaf))
-
-
-def _unverified_chain(ssl_object: ssl.SSLObject) -> list[bytes]:
-    """Returns the client's unverified chain, through a private attribute before Python 3.13."""
-    public_getter = getattr(ssl_object, "get_unverified_chain", None)
-    if public_getter is not None:
-        return list(public_getter() or ())
-    get_chain = getattr(getattr(ssl_object, "_sslobj", None), "get_unverified_chain", None)
-    return [item.public_bytes(_DER) for item in get_chain() or ()] if get_chain is not None else []
+    return PeerCertificate(leaf, tuple(der for der in ssl_object.get_unverified_chain() if der != leaf))

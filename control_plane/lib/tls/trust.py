@@ -15,7 +15,7 @@ SYSTEM_BUNDLES = (
 def client_context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
     """Returns a client context that trusts the given CAs, or else the system's.
 
-    Strict verification is disabled. From Python 3.13 it rejects certificates that Go accepts, such as a CA
+    Strict verification is disabled. It rejects certificates that Go accepts, such as a CA
     from `openssl req -x509` without key usage.
 
     Raises: OSError.

@@ -10,9 +10,9 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Store
+from control_plane.component_base import ciphers
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.tls import openssl as tls_openssl
-from control_plane.lib.tls import records as tls_records
 
 DEFAULT_PORT = 10250
 
@@ -94,7 +94,7 @@ def build_tls_context(settings: KubeletSettings) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     tls_openssl.speed_up_handshakes(context)
-    tls_records.speed_up_records(context)
+    context.set_ciphersuites(ciphers.TLS13_SUITES)
     context.check_hostname = bool(settings.certificate_authority)
     if not settings.certificate_authority:
         context.verify_mode = ssl.CERT_NONE

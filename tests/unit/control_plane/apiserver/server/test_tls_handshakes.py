@@ -10,7 +10,7 @@ from control_plane.apiserver.server import tls
 from control_plane.client.config import ClientConfig
 from control_plane.lib.tls import openssl as tls_openssl
 from control_plane.lib.tls import resumption as tls_resumption
-from control_plane.lib.tls.peer_certificate import _unverified_chain, presented_certificate
+from control_plane.lib.tls.peer_certificate import presented_certificate
 from tests.component.apiserver.running_server import Authority
 
 #: The key_share extension of a ServerHello up to the key (RFC 8446, section 4.2.8).
@@ -63,7 +63,7 @@ def test_tls_key_exchange_prefers_x25519_and_still_supports_p384(ca):
 
 def test_tls_handshake_omits_ca_certificate_on_both_sides(ca):
     client_end, server_end, _ = connect(client_context(ca), server_context(ca))
-    assert len(_unverified_chain(client_end)) == len(_unverified_chain(server_end)) == 1
+    assert len(client_end.get_unverified_chain()) == len(server_end.get_unverified_chain()) == 1
 
 
 def test_resumed_tls_session_keeps_client_certificate_chain(ca):
@@ -73,7 +73,7 @@ def test_resumed_tls_session_keeps_client_certificate_chain(ca):
     tls_resumption.enable_session_resumption(client)
     connections = [connect(client, server) for _ in range(4)]
     assert [server_end.session_reused for _, server_end, _ in connections] == [False, True, True, True]
-    assert len(_unverified_chain(connections[3][1])) == 2
+    assert len(connections[3][1].get_unverified_chain()) == 2
     assert presented_certificate(connections[3][1]) == presented_certificate(connections[0][1])
 
 
