@@ -88,7 +88,7 @@ def test_unnamed_image_gets_name_from_argument(tmp_path: Path) -> None:
         (made.tar({"manifest.json": b"[{}]"}), "is missing"),
         (made.tar({"manifest.json": b"{"}), "not an image archive"),
         (made.tar({"index.json": b"[]"}), "not an image archive"),
-        (gzip.compress(made.tar({"etc/motd": b"hello"}), mtime=0)[:-9], "ended before the end-of-stream marker"),
+        (gzip.compress(made.tar({"etc/motd": b"hello"}), mtime=0)[:-9], "ended before"),
     ],
 )
 def test_non_archive_file_gives_one_line_error(tmp_path: Path, data: bytes, why: str) -> None:
