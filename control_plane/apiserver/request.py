@@ -101,7 +101,7 @@ class RequestContext(msgspec.Struct, kw_only=True):
     audit_level: str = ""
     #: The keys and revisions of the storage guards that admission has put on the write.
     guards: list[tuple[str, int]] = msgspec.field(default_factory=list)
-    accidents: FaultHooks | None = None
+    fault_hooks: FaultHooks | None = None
     #: What to call once a watch has sent its initial events. It is None if there are none.
     after_initial_events: list[Callable[[], None]] | None = None
     #: Seconds spent waiting for admission webhooks, and when the last of those calls ended.

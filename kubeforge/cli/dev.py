@@ -33,7 +33,6 @@ _NOT_WITH = {
     "--stop": ("--check", "--assets", _COMMAND),
     "--check": ("--assets", "--apply", "--restore"),
     "--assets": (_COMMAND,),
-    "--faults": ("--accidents",),
 }
 _Texts = list[str] | None
 _Paths = list[Path] | None
@@ -100,7 +99,6 @@ def dev(
     snapshot: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Save all objects to this file on exit.")
     ] = None,
-    accidents: Annotated[str, typer.Option(hidden=True, help="An older name for --faults.")] = "",
     data: Annotated[
         Path | None,
         typer.Option(
@@ -169,7 +167,6 @@ def dev(
         "--restore": restore,
         "--snapshot": snapshot,
         "--faults": faults,
-        "--accidents": accidents,
         "--data": data,
         "--port": port,
         "--background": stay,
@@ -204,7 +201,6 @@ def dev(
         port=port,
         data=data,
         faults=faults,
-        accidents=accidents,
         arguments=(
             *(f"--{name}={value}" for name, values in flag_values for value in values),
             *component_flags,

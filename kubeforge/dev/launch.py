@@ -24,15 +24,14 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """How a development cluster starts.
 
     `port` 0 picks a free port. `data` is a directory that keeps the cluster after exit. `faults` is a file
-    of fault injection rules, or rules in braces; `accidents` is an older name for it. `arguments` are more
-    flags for `python -m control_plane.dev`.
+    of fault injection rules, or rules in braces. `arguments` are more flags for
+    `python -m control_plane.dev`.
     """
 
     nodes: int = 1
     port: int = 0
     data: Path | None = None
     faults: Path | str | None = None
-    accidents: Path | str | None = None
     arguments: tuple[str, ...] = ()
 
     def flags(self) -> list[str]:
@@ -40,10 +39,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         flags = [f"--nodes={self.nodes}", f"--secure-port={self.port}"]
         if self.data is not None:
             flags.append(f"--data-dir={self.data.absolute()}")
-        for name, rules in (("faults", self.faults), ("accidents", self.accidents)):
-            if rules:
-                argument = rules if str(rules).startswith("{") else Path(rules).absolute()
-                flags.append(f"--kube-apiserver-arg={name}={argument}")
+        if self.faults:
+            rules = self.faults if str(self.faults).startswith("{") else Path(self.faults).absolute()
+            flags.append(f"--kube-apiserver-arg=faults={rules}")
         return [*flags, *self.arguments]
 
 

@@ -74,11 +74,5 @@ def kube_faults(
     kube_cluster: Session, kube_namespace: str, request: pytest.FixtureRequest
 ) -> Iterator[FaultInjector]:
     """Injects faults into this test's requests: `kube_faults(refuse=429, count=3)`."""
-    with kube_cluster.accidents(kube_namespace, request.node.nodeid) as injector:
+    with kube_cluster.faults(kube_namespace, request.node.nodeid) as injector:
         yield injector
-
-
-@pytest.fixture
-def kube_accidents(kube_faults: FaultInjector) -> FaultInjector:
-    """An older name for `kube_faults`."""
-    return kube_faults

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from kubeforge.testing import fault_injection as accidents
+from kubeforge.testing import fault_injection
 from kubeforge.testing.client import ApiError, Client
 from kubeforge.testing.journal import NAMESPACE, Journal
 from kubeforge.testing.removal import Namespaces
@@ -89,9 +89,9 @@ class Session:
         return path
 
     @contextlib.contextmanager
-    def accidents(self, namespace: str, test: str) -> Any:
+    def faults(self, namespace: str, test: str) -> Any:
         """Yield a test's fault injector, and cancel its faults afterwards."""
-        injector = accidents.FaultInjector(self._client, namespace, test, self.user)
+        injector = fault_injection.FaultInjector(self._client, namespace, test, self.user)
         try:
             yield injector
         finally:

@@ -72,10 +72,8 @@ def _running_cluster(ready_file: Path) -> Cluster | None:
 def _start_cluster(directory: Path, options: launch.Options) -> tuple[launch.RunningCluster, Cluster]:
     journal_path = directory / f"journal-{os.getpid()}"
     arguments = (*options.arguments, *journal.prepare_audit_log_flags(journal_path))
-    fault_rules = options.faults or options.accidents or "{}"  # without rules, so that tests can add some
-    running_cluster = launch.start(
-        msgspec.structs.replace(options, arguments=arguments, faults=fault_rules, accidents=None)
-    )
+    fault_rules = options.faults or "{}"  # without rules, so that tests can add some
+    running_cluster = launch.start(msgspec.structs.replace(options, arguments=arguments, faults=fault_rules))
     return running_cluster, Cluster(
         str(running_cluster.kubeconfig), running_cluster.server, running_cluster.pid, str(journal_path)
     )

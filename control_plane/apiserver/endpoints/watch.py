@@ -69,8 +69,8 @@ async def watch(
             raise
         # Clients expect an expired resourceVersion as an ERROR event in a started watch.
         refusal = error.status
-    if context.accidents is not None and open_watch is not None:
-        context.accidents.on_watch_started(open_watch.watch)
+    if context.fault_hooks is not None and open_watch is not None:
+        context.fault_hooks.on_watch_started(open_watch.watch)
     try:
         warning_headers.add_warnings(request, context)
         if open_watch is not None and open_watch.initial:

@@ -148,7 +148,7 @@ class Chain:
                 remote_address=request.remote_address,
                 deadline=0.0 if long_running else request.deadline,
                 audit_annotations=exchange.audit_annotations,
-                accidents=exchange.fault_hooks,
+                fault_hooks=exchange.fault_hooks,
             )
             if exchange.audit_record is not None:
                 exchange.context.on_request_object = exchange.audit_record.log_request_object

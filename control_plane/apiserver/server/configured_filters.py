@@ -62,7 +62,7 @@ class ConfiguredFilters:
         ):
             self.auditor = factory.build_auditor(values, self._clock)
         self.fault_injector: FaultInjector | None = None
-        if fault_rules := values.get_string("faults") or values.get_string("accidents"):
+        if fault_rules := values.get_string("faults"):
             self.fault_injector = stage.build_fault_injector(fault_rules)
         max_reads, max_writes = map(
             values.get_int, ("max-requests-inflight", "max-mutating-requests-inflight")

@@ -11,8 +11,6 @@ from control_plane.component_base import debug
 
 _NOT_FOUND = "404 page not found\n"
 FAULTS = "/debug/faults"
-ACCIDENTS = "/debug/accidents"
-"""An older name for FAULTS."""
 _BODY_LIMIT = 1024
 
 
@@ -29,9 +27,8 @@ class Debug:
         if path.startswith(dump.PREFIX):
             text = self._filters.dump_flow_control(path, dict(query))
             return http.text_response(404, _NOT_FOUND) if text is None else http.text_response(200, text)
-        for prefix in (FAULTS, ACCIDENTS):
-            if self._filters.fault_injector is not None and path.startswith(prefix):
-                return await self._filters.fault_injector.serve(request, path.removeprefix(prefix).strip("/"))
+        if self._filters.fault_injector is not None and path.startswith(FAULTS):
+            return await self._filters.fault_injector.serve(request, path.removeprefix(FAULTS).strip("/"))
         if not self._profiling_enabled:
             return http.text_response(404, _NOT_FOUND)
         body = await request.read(_BODY_LIMIT) if path == debug.VERBOSITY and request.method == "PUT" else b""

@@ -57,9 +57,7 @@ def check(values: Values) -> Settings:
         raise UsageError(
             "--workers must be 1 with --datastore, because only one process can open the SQLite datastore"
         )
-    if values.get_string("faults") and values.get_string("accidents"):
-        raise UsageError("--accidents is an older name for --faults; give only one of them")
-    if workers > 1 and (values.get_string("faults") or values.get_string("accidents")):
+    if workers > 1 and values.get_string("faults"):
         raise UsageError("--workers must be 1 with --faults, because each process counts faults separately")
     for name in ("bind-address", "advertise-address"):
         if values.get_string(name):
@@ -83,7 +81,7 @@ def check(values: Values) -> Settings:
 
 
 def _default_worker_count(values: Values) -> int:
-    if any(map(values.get_string, ("datastore", "faults", "accidents"))) or not values.get_int("secure-port"):
+    if any(map(values.get_string, ("datastore", "faults"))) or not values.get_int("secure-port"):
         return 1
     if configured_count := os.environ.get(WORKERS_VARIABLE):
         if not configured_count.isdecimal() or not int(configured_count):

@@ -448,7 +448,6 @@ _MISC: Final = with_help_heading(
 _KUBEFORGE: Final = with_help_heading(
     "KubeForge",
     Flag("faults", help="fault injection for client tests: a file of rules, or {...}; enables /debug/faults"),
-    Flag("accidents", help="an older name for --faults"),
     Flag("datastore", help="use the embedded SQLite datastore instead of etcd: sqlite:///absolute/path"),
     Flag("enable-user-token-auth", "bool", False, "accept the tokens of `kubeforge kubeconfig --user`"),
     Flag(

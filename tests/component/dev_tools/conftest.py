@@ -1,4 +1,4 @@
-"""One API server with ``--accidents`` for the fault injection tests."""
+"""One API server with ``--faults`` for the fault injection tests."""
 
 from typing import Any
 
@@ -9,4 +9,4 @@ from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixt
 
 @pytest.fixture(scope="session")
 def apiserver(launcher: Any) -> Any:  # noqa: F811
-    return launcher(accidents="{}")
+    return launcher(faults="{}")

@@ -391,7 +391,7 @@ def test_check_passes_flags_to_its_api_server(tmp_path: Path) -> None:
     "arguments",
     [
         *("--check x --apply y", "--check x --restore y", "--check x --assets", "--assets -- ls"),
-        *("--stop --check x", "--stop -- ls", "--faults x --accidents y", "--background -- ls"),
+        *("--stop --check x", "--stop -- ls", "--background -- ls"),
     ],
 )
 def test_conflicting_options_are_rejected(arguments: str, capsys) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-_names = (f"accidents-{number}" for number in itertools.count())
+_names = (f"faults-{number}" for number in itertools.count())
 type Order = Callable[..., Any]
 
 
@@ -27,7 +27,7 @@ def maps(namespace: str) -> str:
 @pytest.fixture
 def order(apiserver: Any, namespace: str) -> Iterator[Order]:
     """Sets fault injection rules for the test's namespace, and returns the server's report of them."""
-    fault_path = f"/debug/accidents/{namespace}"
+    fault_path = f"/debug/faults/{namespace}"
 
     def order(*rules: dict[str, Any], **extra: Any) -> Any:
         scoped_rules = [{"namespaces": [namespace], **rule} for rule in rules]
@@ -176,16 +176,16 @@ def test_same_seed_injects_same_faults(apiserver: Any, maps: str, order: Order) 
 
 
 def test_only_administrators_can_inject_faults(apiserver: Any, namespace: str) -> None:
-    fault_path = f"/debug/accidents/{namespace}"
+    fault_path = f"/debug/faults/{namespace}"
     somebody = apiserver.user("somebody")
     assert somebody.request("PUT", fault_path, {"rules": [{"refuse": 500}]}).status == 403
-    assert somebody.get("/debug/accidents").status == 403
-    assert namespace not in apiserver.admin.get("/debug/accidents").json
+    assert somebody.get("/debug/faults").status == 403
+    assert namespace not in apiserver.admin.get("/debug/faults").json
 
 
 def test_invalid_fault_rule_is_rejected_with_field_name(apiserver: Any, namespace: str) -> None:
     response = apiserver.admin.request(
-        "PUT", f"/debug/accidents/{namespace}", {"rules": [{"refuse": 429, "resource": "pods"}]}
+        "PUT", f"/debug/faults/{namespace}", {"rules": [{"refuse": 429, "resource": "pods"}]}
     )
     assert response.status == 400
     assert response.json["message"] == f"{namespace}: unknown field 'rules[0].resource'"
@@ -193,11 +193,10 @@ def test_invalid_fault_rule_is_rejected_with_field_name(apiserver: Any, namespac
 
 def test_fault_injection_endpoint_returns_404_without_flag(launch: Any) -> None:
     server = launch()
-    assert server.admin.get("/debug/accidents").status == 404
+    assert server.admin.get("/debug/faults").status == 404
 
 
-def test_faults_flag_and_debug_faults_path_alias_accidents(launch: Any) -> None:
+def test_rules_of_the_faults_flag_apply_and_are_listed(launch: Any) -> None:
     admin = launch(faults="{rules: [{refuse: 429, resources: [configmaps], count: 1}]}").admin
     assert [admin.get("/api/v1/configmaps").status for _ in range(2)] == [429, 200]
     assert admin.get("/debug/faults").json["flag"]["rules"][0]["happened"] == 1
-    assert admin.get("/debug/accidents").json == admin.get("/debug/faults").json

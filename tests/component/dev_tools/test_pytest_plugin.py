@@ -74,24 +74,24 @@ def test_crds_and_finalizer_blocked_objects_are_removed_after_test(
 
 
 def test_fault_fixture_injects_faults_for_current_test(
-    official_client: Any, kube_namespace: str, kube_accidents: Any
+    official_client: Any, kube_namespace: str, kube_faults: Any
 ) -> None:
     core = kubernetes.client.CoreV1Api(official_client)
-    order = kube_accidents(refuse=409, verbs=["patch"], count=1)
+    order = kube_faults(refuse=409, verbs=["patch"], count=1)
     core.create_namespaced_config_map(kube_namespace, _MAP)
     with pytest.raises(kubernetes.client.ApiException, match="the object has been modified"):
         core.patch_namespaced_config_map("a", kube_namespace, _MAP)
     core.patch_namespaced_config_map("a", kube_namespace, _MAP)
     assert order.happened == 1
     with pytest.raises(ValueError, match="unknown field 'rules"):
-        kube_accidents(refused=409)
+        kube_faults(refused=409)
 
 
 def test_lost_node_becomes_not_ready_after_advancing_time(
-    official_client: Any, kube_cluster: Any, kube_accidents: Any
+    official_client: Any, kube_cluster: Any, kube_faults: Any
 ) -> None:
     core = kubernetes.client.CoreV1Api(official_client)
-    kube_accidents.lose_node("node-1")
+    kube_faults.lose_node("node-1")
     kube_cluster.advance_clock("2m")
     watch = kubernetes.watch.Watch()
     for event in watch.stream(core.list_node, timeout_seconds=60):

@@ -78,7 +78,7 @@ async def call_webhook(
         raise CallingFailed(webhook.name, f"could not get REST client: {error}", 400) from error
     body = review.build_review(version, review.build_request(uid, attributes, invocation.matched, obj, old))
     context, started_at = attributes.context, time.perf_counter()
-    injected_faults = context.accidents
+    injected_faults = context.fault_hooks
     try:
         if injected_faults is not None and injected_faults.is_webhook_unavailable(webhook.name):
             raise target.connection_refused_error(webhook.timeout)
