@@ -204,9 +204,6 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_clean_up_legacy_tokens": settings.clean_up_legacy_tokens,
         "kubeforge_verify_kubelets": state.verify_kubelets_marker.exists(),
         "kubeforge_log_verbosity": settings.log_verbosity,
-        "kubeforge_legacy_container_hash": not (
-            settings.upstream.version or identity.has_upstream_container_hashes(state)
-        ),
         "kubeforge_node_storage_path": settings.node_storage.path,
         "kubeforge_node_storage_overcommit": settings.node_storage.is_overcommitted,
         **_log_shipping_variables(settings, state),

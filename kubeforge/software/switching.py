@@ -109,7 +109,7 @@ def plan_switch(
     ):
         risks.append(
             "This cluster was created by KubeForge 0.1. Upstream's kubelet restarts the containers "
-            "that were started before upstream.version was set, and its controllers replace the pods of "
+            "that KubeForge 0.7.0 or earlier started, and its controllers replace the pods of "
             "older StatefulSets and DaemonSets whose template contains <, > or &. Both happen only once."
         )
     return Switch(

@@ -90,7 +90,7 @@ def read(state: states.ClusterState) -> Cluster | None:
 def has_upstream_container_hashes(state: states.ClusterState) -> bool:
     """Return whether the cluster's containers have always had the hash that upstream's kubelet expects.
 
-    Older clusters keep the hash of 0.1, because a rollback would otherwise restart their containers.
+    In a cluster from 0.1 or 0.2, releases up to 0.7.0 gave them another one.
     """
     cluster = read(state)
     return cluster is None or cluster.portable_containers

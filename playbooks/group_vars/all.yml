@@ -237,7 +237,6 @@ kubelet_cloud_provider: "{{ 'external' if kubeforge_cloud_provider | default('')
 kubelet_provider_id: "{{ kubeforge_provider_id | default('') }}"
 kubelet_upstream: "{{ kubeforge_upstream['kubelet'] | default({}) }}"
 kubelet_files: "{{ kubeforge_own_files }}"
-kubelet_legacy_container_hash: "{{ kubeforge_legacy_container_hash | default(false) }}"
 kubelet_hardened: "{{ kubeforge_hardened }}"
 kubelet_joins: "{{ (kubeforge_own_files ~ '/bootstrap-kubelet.conf') is file }}"
 kubelet_node_name: "{{ kubeforge_node_name }}"

@@ -372,6 +372,8 @@ CONFIG_FIELD_FLAGS: Final[tuple[tuple[str, Flag], ...]] = (
 
 _NO_EFFECT_FLAGS: Final = (
     *mark_no_effect("the runtime configures its own sandbox image", Flag("pod-infra-container-image")),
+    # In the middle of an upgrade from 0.7.0 or earlier, this kubelet can start from a unit that has the flag.
+    *mark_no_effect("new containers always get upstream's hash", Flag("legacy-container-hash", "bool")),
     *mark_no_effect(
         "dead containers are removed when their pods no longer need them",
         Flag("minimum-container-ttl-duration", "duration"),
@@ -413,15 +415,9 @@ _NO_EFFECT_FLAGS: Final = (
     ),
 )
 
-_LEGACY_HASH: Final = Flag(
-    "legacy-container-hash",
-    "bool",
-    help="give new containers the hash of KubeForge 0.1 and 0.2, so that a rollback does not restart them",
-    group="KubeForge",
-)
 FLAG_SET: Final = FlagSet(
     COMMAND,
-    (*_COMMAND_LINE_ONLY_FLAGS, *(flag for _, flag in CONFIG_FIELD_FLAGS), *_NO_EFFECT_FLAGS, _LEGACY_HASH),
+    (*_COMMAND_LINE_ONLY_FLAGS, *(flag for _, flag in CONFIG_FIELD_FLAGS), *_NO_EFFECT_FLAGS),
 )
 
 

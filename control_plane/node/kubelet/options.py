@@ -36,7 +36,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     node_labels: dict[str, str] = {}
     taints: tuple[v1.Taint, ...] = ()
     external_cloud: bool = False
-    legacy_container_hash: bool = False
     flags: dict[str, str] = {}
     credential_providers: tuple[provider_config.Provider, ...] = ()
     credential_provider_dir: str = ""
@@ -201,7 +200,6 @@ def build_options(values: flags.Values) -> Options:
         runtime_cgroups=values.get_string("runtime-cgroups"),
         node_labels=values.get_string_map("node-labels"),
         taints=cast("tuple[v1.Taint, ...]", tuple(taints)),
-        legacy_container_hash=values.get_bool("legacy-container-hash"),
         external_cloud=values.get_string("cloud-provider") == "external",
         credential_providers=provider_config.load(providers, bin_dir) if providers or bin_dir else (),
         credential_provider_dir=bin_dir,

@@ -18,4 +18,3 @@ kubelet_log_verbosity: 2
 kubelet_extra_flags: {}
 kubelet_program: /opt/kubeforge/venv/bin/kubelet
 kubelet_upstream: {}
-kubelet_legacy_container_hash: false

@@ -3,10 +3,6 @@ argument_specs:
   main:
     short_description: The kubelet, which runs a node's pods
     options:
-      kubelet_legacy_container_hash:
-        description: Whether new containers get the hash of KubeForge 0.1, so that a rollback does not restart them.
-        type: bool
-        default: false
       kubelet_upstream:
         description: An upstream binary to run instead of KubeForge's. C(program) is its path, and C(omitted_flags) lists the flags that it lacks.
         type: dict

@@ -9,7 +9,6 @@ __kubelet_flags:
   image-credential-provider-bin-dir: "{{ kubelet_program | dirname if kubelet_credential_providers else none }}"
   image-credential-provider-config: "{{ __kubelet_providers_path if kubelet_credential_providers else none }}"
   kubeconfig: /etc/kubernetes/kubelet.conf
-  legacy-container-hash: "{{ kubelet_legacy_container_hash or none }}"
   node-ip: "{{ kubelet_node_ip }}"
   node-labels: "{{ __kubelet_labels or none }}"
   register-with-taints: "{{ __kubelet_taints or none }}"

@@ -36,7 +36,6 @@ def _runtime_node_settings(base_deps: Base, node: Node) -> cri_translation.Node:
         root_dir=base_deps.host.options.root_dir,
         log_root=config.pod_logs_dir,
         cluster_domain=config.cluster_domain,
-        legacy_container_hash=base_deps.host.options.legacy_container_hash,
         seccomp_default=config.seccomp_default,
         enforce_cpu_limits=config.cpu_cfs_quota,
         cpu_period=int(config.cpu_cfs_quota_period * 1_000_000),

@@ -40,11 +40,9 @@ def container_labels(container: v1.Container, pod: v1.Pod) -> dict[str, str]:
     return {**pod_labels(pod), CONTAINER_NAME: container["name"]}
 
 
-def container_annotations(
-    container: v1.Container, pod: v1.Pod, restart_count: int, *, legacy_hash: bool = False
-) -> dict[str, str]:
+def container_annotations(container: v1.Container, pod: v1.Pod, restart_count: int) -> dict[str, str]:
     annotations = {
-        CONTAINER_HASH: container_hash(container, legacy=legacy_hash),
+        CONTAINER_HASH: container_hash(container),
         RESTART_COUNT: str(restart_count),
         TERMINATION_MESSAGE_PATH: container.get("terminationMessagePath") or "/dev/termination-log",
         TERMINATION_MESSAGE_POLICY: container.get("terminationMessagePolicy") or "File",
@@ -67,7 +65,8 @@ def container_hash(container: v1.Container, *, legacy: bool = False) -> str:
     """Return the hash of the name and image, whose change replaces a running container.
 
     It must equal upstream's, or switching kubelets would restart every container. Upstream takes FNV-1a of
-    Go's debug print of the JSON bytes. KubeForge 0.1 hashed the bytes themselves, which `legacy` selects.
+    Go's debug print of the JSON bytes. `legacy` hashes the bytes themselves, as releases up to 0.7.0 did in
+    clusters from 0.1 and 0.2. Those containers may still run.
     """
     return _fnv_hash(container["name"], container.get("image", ""), legacy)
 

@@ -22,7 +22,6 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     log_root: str = "/var/log/pods"
     cluster_domain: str = ""
     seccomp_default: bool = False
-    legacy_container_hash: bool = False
     enforce_cpu_limits: bool = True
     cpu_period: int = resource_conversion.QUOTA_PERIOD
     cgroup_v2: bool = False

@@ -195,9 +195,7 @@ def build_container_config(
         labels=labels.container_labels(spec, pod),
         annotations={
             **inputs.annotations,
-            **labels.container_annotations(
-                spec, pod, inputs.restart_count, legacy_hash=node.legacy_container_hash
-            ),
+            **labels.container_annotations(spec, pod, inputs.restart_count),
         },
         log_path=f"{name}/{inputs.restart_count}.log",
         stdin=bool(spec.get("stdin")),

@@ -82,8 +82,8 @@ a node renews the certificates that were revoked:
 API server verifies kubelets once they all have serving certificates:
   ha/cp2 kube-apiserver: --kubelet-certificate-authority=/etc/kubernetes/pki/ca.crt
   default/cp1 kube-apiserver: no --kubelet-certificate-authority=...
-a cluster of the first release keeps its containers and its DNS port, and is hardened:
-  single/cp1 kubelet: --legacy-container-hash=true
+a cluster of the first release keeps its DNS port, and gets upstream's container hash and hardening:
+  single/cp1 kubelet: no --legacy-container-hash=...
   single/cp1 cluster-dns: no --port=...
   single/cp1 kube-apiserver: --audit-log-path=/var/log/kube-apiserver/audit.log
 a second run has no token, and stops or reloads nothing:
