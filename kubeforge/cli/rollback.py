@@ -67,7 +67,7 @@ def rollback(
         target_release = rollouts.plan_rollback(
             connected_inventory, facts_by_name, identity.cluster_fingerprint(state)
         )
-        rollouts.refuse_unsupported_settings(connected_inventory, state, target_release)
+        rollouts.refuse_unsupported(state, target_release)
         common.console.print(
             f"Rollback from {target_release.now} to {target_release.to}, in this order:", soft_wrap=True
         )
@@ -84,7 +84,7 @@ def rollback(
         view = common.create_reporter()
         try:
             view.stage_started("rollback")
-            rollouts.run(connected_inventory, state, target_release, view.step, state.publish)
+            rollouts.run(connected_inventory, state, target_release, view.step)
             # The machines have their earlier settings again, and another release takes over.
             # Unfinished work on data stays: the record of a move can be all that is left of a PV.
             journal.finish(state, journal.ROLLOUT, journal.REMOVAL)

@@ -8,7 +8,6 @@ import datetime
 import functools
 import re
 import secrets
-from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
@@ -25,7 +24,6 @@ from kubeforge.state import revocations
 
 _TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
 _SHARED_PROXY_SUBJECT = certificates.Subject(common_name=node_credentials.PROXY_USER)
-PROXY_KUBECONFIG = "kube-proxy.conf"
 ADMIN_HOST = ""
 """The value of `Change.machine` for files on the admin host."""
 
@@ -137,23 +135,6 @@ def issue_admin_kubeconfigs(
     ca = reconciler.ensure_ca("ca")
     for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
         reconciler.ensure_kubeconfig(state.root, ADMIN_HOST, config, ca)
-
-
-def issue_shared_proxy_certificates(
-    inventory: model.Inventory, state: states.ClusterState, names: Collection[str], now: datetime.datetime
-) -> None:
-    """Give kube-proxy on the nodes `names` a certificate that names no node, as releases before 0.6 did.
-
-    Raises: errors.StateError when the CA is damaged.
-    """
-    reconciler = _PkiReconciler(inventory, state, now, dry_run=True, joining=frozenset())
-    ca = reconciler.ensure_ca("ca")
-    for tree in (state.machines_dir / name for name in names):
-        for stored in certificate_files.find_certificates(tree):
-            if stored.path == PROXY_KUBECONFIG:
-                pair = reconciler.issue_certificate(_SHARED_PROXY_SUBJECT, ca)
-                for path, data in certificate_files.replacement_files(tree, stored, pair).items():
-                    states.write_atomic(tree / path, data)
 
 
 def are_admin_kubeconfigs_due(

@@ -1,7 +1,7 @@
 """Rolls back to the previous release, from the copy that each machine keeps."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
@@ -9,19 +9,11 @@ from kubeforge import errors
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import model
 from kubeforge.preflight import facts, trust
-from kubeforge.rollout import (
-    api_usage,
-    draining,
-    gateway_ports,
-    lasting_changes,
-    older_credentials,
-    rollout,
-    upgrade,
-)
+from kubeforge.rollout import api_usage, draining, gateway_ports, lasting_changes, rollout, upgrade
 from kubeforge.rollout.waves import Wave, plan_waves
 from kubeforge.software import version_skew
 from kubeforge.software.bundle import release
-from kubeforge.state import identity, revocations
+from kubeforge.state import identity
 from kubeforge.state import local as states
 
 PLAYBOOK = "playbooks/rollback.yml"
@@ -77,16 +69,19 @@ def plan_rollback(
     return Rollback(now=current_release or "an unfinished upgrade", to=targets[0], waves=waves)
 
 
-def refuse_unsupported_settings(
-    inventory: model.Inventory, state: states.ClusterState, rollback: Rollback
-) -> None:
-    """Raises: errors.StateError if the previous release would break what a newer setting has set up."""
-    lasting_changes.refuse_rollback(state, rollback.now.split(", "), rollback.to)
-    if older_credentials.are_needed_by(rollback.to):
-        is_complete = len(rollback.machines) == len(inventory.machines)
-        older_credentials.refuse_confined_gateway(
-            inventory, state, rollback.to, is_upgrade_complete=is_complete
+def refuse_unsupported(state: states.ClusterState, rollback: Rollback) -> None:
+    """Raises: errors.StateError if the previous release is too old, or its files have outdated addresses."""
+    if not upgrade.can_roll_back_to(rollback.to):
+        raise errors.StateError(
+            _describe_too_old(rollback.to),
+            hint="nothing was changed; fix the problem and run kubeforge up, or install that release on new "
+            "machines and restore a backup from before the upgrade there",
         )
+    lasting_changes.refuse_rollback(state, rollback.now.split(", "), rollback.to)
+
+
+def _describe_too_old(previous: str) -> str:
+    return f"cannot roll back to {previous}, because it is older than {upgrade.OLDEST_ROLLBACK}"
 
 
 def describe_dropped_data(
@@ -102,13 +97,11 @@ def run(
     state: states.ClusterState,
     rollback: Rollback,
     progress: rollout.Progress,
-    publish_state: Callable[[], object] = lambda: None,
 ) -> None:
     """Roll back one wave at a time. After a failure, the next run continues with the rest.
 
     Raises: errors.ConvergeError, errors.VerifyError, errors.StateError.
     """
-    changes_credentials = older_credentials.are_needed_by(rollback.to)
 
     def roll_back_wave(wave: Wave) -> None:
         _roll_back_wave(inventory, state, wave, rollback.to, progress)
@@ -118,9 +111,6 @@ def run(
     converge.play(
         inventory, state, progress, playbook=PLAYBOOK, log_name="rollback-check", arguments=arguments
     )
-    if changes_credentials:
-        older_credentials.issue_proxy_certificates(inventory, state, rollback.machines)
-        publish_state()  # Otherwise, an upgrade from another admin host would not revoke them.
     # A rollback is the way out of a broken release, so a single service must not block it.
     checks = rollout.Checks(
         inventory=inventory, strict=False, changes_release=True, command="kubeforge rollback"
@@ -130,8 +120,6 @@ def run(
     )
     gateway_ports.roll_back(state)
     draining.uncordon_drained_nodes(state, inventory)  # a failed upgrade may have left nodes drained
-    if changes_credentials:
-        older_credentials.admit_all_gateways(inventory, state)
 
 
 def revert_wave(
@@ -147,18 +135,14 @@ def revert_wave(
     """
     for previous in sorted({releases[name] for name in wave.machines}):
         names = tuple(name for name in wave.machines if releases[name] == previous)
-        # A machine can report any release, so only the state shows whether it had such a certificate.
-        if older_credentials.are_needed_by(previous) and revocations.shared_proxy_marker(state).exists():
-            older_credentials.issue_proxy_certificates(inventory, state, names)
-            state.publish()
+        if not upgrade.can_roll_back_to(previous):
+            raise errors.ConvergeError(_describe_too_old(previous))
         _roll_back_wave(inventory, state, Wave(wave.kind, names), previous, progress)
 
 
 def _roll_back_wave(
     inventory: model.Inventory, state: states.ClusterState, wave: Wave, to: str, progress: rollout.Progress
 ) -> None:
-    if older_credentials.are_needed_by(to):
-        older_credentials.send_proxy_certificates(inventory, state, wave.machines)
     arguments = (
         *upgrade.ansible_limit_arguments(wave),
         "--extra-vars",

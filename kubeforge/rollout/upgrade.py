@@ -9,6 +9,7 @@ import msgspec
 
 from kubeforge import errors, progress
 from kubeforge.backups import datastore
+from kubeforge.config import software
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
@@ -22,6 +23,8 @@ from kubeforge.state import local as states
 
 FIRST_RELEASE = "0.1.0"
 """The release assumed for machines that do not record theirs."""
+OLDEST_ROLLBACK = "0.7.0"
+"""The oldest release that machines can return to after an upgrade."""
 
 
 class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,6 +93,10 @@ def plan_upgrade(
     )
 
 
+def can_roll_back_to(previous: str) -> bool:
+    return software.parse_version(previous) >= software.parse_version(OLDEST_ROLLBACK)
+
+
 def interrupted_wave(state: states.ClusterState) -> tuple[str, ...]:
     """Return the machines of the wave in which an upgrade to this release was interrupted."""
     subject = _describe(release.release_name())
@@ -146,6 +153,8 @@ def run(
     installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
+    if not all(map(can_roll_back_to, upgrade.releases.values())):
+        reporter.note(f"warning: there is no rollback to a release before {OLDEST_ROLLBACK}")
     if revert and upgrade.unchecked:
         _revert_unchecked(state, upgrade, revert, reporter)
     # Once only workers are left, a backup would not be from before the upgrade, but would replace one.

@@ -7,7 +7,7 @@ from tests.e2e.cluster import REPOSITORY, run
 RELEASED = ("4239287", "32626983", "9fba214f", "2c9421c2", "838d6918", "5f9ca18b", "d0d2644a")
 """The commits that were released, oldest first. CI upgrades from the newest, and tier 3 from the others."""
 LAST_WITH_SHARED_PROXY = "838d6918"
-"""Up to this release, kube-proxy's certificate names no node. The upgrade and the rollback replace it."""
+"""Up to this release, kube-proxy's certificate names no node. The upgrade replaces it."""
 
 
 def has_shared_proxy(commit: str) -> bool:

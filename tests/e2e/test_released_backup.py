@@ -77,7 +77,10 @@ def test_state_and_backup_outlast_the_upgrade_and_the_rollback(commit: str, tmp_
         assert cluster.get("secret", "kept", namespace="default")["data"] == {"key": "dmFsdWU="}
         cluster.kubeforge("status")
 
-        # The release goes on with the state, which a rollback to shared certificates changes and publishes.
+        if commit != RELEASED[-1]:
+            return
+
+        # The release goes on with the state after a rollback.
         cluster.kubeforge("rollback", "--yes", seconds=600)
         proxy_kubeconfig = (cluster.state / "files/node1/kube-proxy.conf").read_text()
         assert cluster.on("node1", "cat", "/etc/kubernetes/kube-proxy.conf") == proxy_kubeconfig

@@ -36,9 +36,9 @@ directory, now = pathlib.Path(sys.argv[1]), datetime.datetime.now(datetime.UTC)
 inventory, state = load.load(directory / "inventory.yml"), local.ClusterState(directory / "state")
 """
 _CREATE_STATE = """
-from kubeforge.pki import stage as pki
+from kubeforge.stages.pki import stage as pki
 from kubeforge.state import encryption, identity
-from kubeforge.remote_state import archive, revisions
+from kubeforge.state.remote import archive, revisions
 state.create_directory()
 identity.ensure_cluster_identity(state, inventory.settings.name, now)
 pki.run(inventory, state, now, joining=frozenset())
@@ -51,8 +51,8 @@ revisions.write(state, revisions.LastSync(revision, revision.digest))
 """
 _APPLY_AND_BACK_UP = """
 from ansible_collections.kubeforge.machine.plugins.remote import datastore
-from kubeforge.backups import stage as backup
-from kubeforge.objects import stage as builtin_objects
+from kubeforge.operations.backup import stage as backup
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 assert builtin_objects.apply(inventory, state, lambda *_: None)
 datastore.run({"operation": "save", "store": "sqlite", "data": sys.argv[2], "file": sys.argv[3]}, False)
 backup._write_archive(inventory, state, pathlib.Path(sys.argv[3]), directory / "backup.tar", "the backup")
@@ -145,18 +145,18 @@ def test_state_archive_gives_a_new_admin_host_the_same_state(old, tmp_path, suff
 
 
 def test_older_release_opens_the_state_again_after_an_upgrade(old, tmp_path):
+    if old.commit != RELEASED[-1]:
+        pytest.skip("there is no rollback to this release")
     state = copy_state(old, tmp_path)
     update_keys(old, state)
     members.record_members(state, old.inventory)
-    files = archive.read_files(state, sealed=False)
     stale_nodes.record(state, ["w2"])
-    if old.commit != LAST_WITH_SHARED_PROXY:  # That release does not know this file, and leaves it out.
-        files = archive.read_files(state, sealed=False)
-    (tmp_path / "archive").write_bytes(archive.pack_archive(archive.read_files(state, sealed=False), ""))
+    files = archive.read_files(state, sealed=False)
+    (tmp_path / "archive").write_bytes(archive.pack_archive(files, ""))
     shutil.copy(old.directory / "inventory.yml", tmp_path)
     script = """
-from kubeforge.pki import stage as pki
-from kubeforge.remote_state import archive
+from kubeforge.stages.pki import stage as pki
+from kubeforge.state.remote import archive
 pki.run(inventory, state, now, joining=frozenset())
 files = archive.unpack_archive((directory / "archive").read_bytes(), "")
 print(*members.read(state), archive.content_digest(files))

@@ -1,4 +1,4 @@
-"""From a released version to this one and back, while the cluster is in use.
+"""From each release to this one, and back to the newest, while the cluster is in use.
 
 From the newest release this is also CI's highly available cluster: between the upgrade and the rollback it
 runs workloads and loses a control-plane machine. Further changes follow the upgrade from the release before.
@@ -45,6 +45,9 @@ _ONLY_FROM = {
     "test_shared_host_serves_both_namespaces_after_the_upgrade": {NEWEST},
     "test_shared_host_serves_both_namespaces_after_the_rollback": {NEWEST},
     "test_worker_renews_its_certificates_after_the_upgrade": {NEWEST},
+    "test_rollback_causes_no_disruption": {NEWEST},
+    "test_worker_renews_its_certificates_after_the_rollback": {NEWEST},
+    "test_rollback_to_a_release_before_0_7_is_refused": set(RELEASED[:-1]),
     "test_python_trusts_the_machines_cas": {NEWEST},
     "test_a_service_answers_pods": {NEWEST},
     "test_stateful_pods_start_in_order": {NEWEST},
@@ -222,7 +225,6 @@ def containerd_has_proxy(cluster: Cluster) -> bool:
 
 @pytest.mark.tier3
 def test_proxy_is_added_after_the_upgrade(cluster: Cluster) -> None:
-    """The rollback has to remove it again."""
     proxy = {"url": "http://10.95.0.2:3128", "no_proxy": egress.mirror_hosts("bookworm")}
     update_settings(cluster, http_proxy=proxy)
     cluster.up()
@@ -255,11 +257,16 @@ def test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials
         cluster.kubectl("-n", NAMESPACE, "rollout", "status", name, "--timeout=90s", seconds=100)
 
 
+def test_rollback_to_a_release_before_0_7_is_refused(cluster: Cluster, old_release: str) -> None:
+    refusal = cluster.kubeforge("rollback", "--yes", seconds=180, expect=9).stderr
+    assert f"cannot roll back to {old_release}" in refusal, refusal
+    assert installed_releases(cluster) == {release.release_name()}
+
+
 def test_rollback_causes_no_disruption(cluster: Cluster, old_release: str) -> None:
     cluster.kubectl("-n", NAMESPACE, "create", "secret", "generic", "new", "--from-literal=key=value")
     print(run_command_under_traffic(cluster, "rollback", "--yes"))
     assert installed_releases(cluster) == {old_release}
-    assert not containerd_has_proxy(cluster)
     # The older release reads what the newer one wrote, and goes on with the cluster.
     assert cluster.get("secret", "new", namespace=NAMESPACE)["data"] == {"key": "dmFsdWU="}
     cluster.kubectl("-n", NAMESPACE, "scale", "deployment/web", "--replicas=5")
@@ -273,16 +280,15 @@ def test_shared_host_serves_both_namespaces_after_the_rollback(cluster: Cluster)
     shared_host.expect_both_namespaces(cluster)
 
 
-def test_worker_renews_its_certificates_after_the_rollback(cluster: Cluster, commit: str) -> None:
+def test_worker_renews_its_certificates_after_the_rollback(cluster: Cluster) -> None:
     read_proxy = ("cat", "/etc/kubernetes/kube-proxy.conf")
     before = cluster.on("w1", *read_proxy)
     pair = certificate_files.client_pair_from_kubeconfig(before)
     assert pair
     subject = x509.load_pem_x509_certificate(pair.certificate).subject
-    group = set() if has_shared_proxy(commit) else {"O=system:kube-proxy:w1"}
-    assert {attribute.rfc4514_string() for attribute in subject} == {"CN=system:kube-proxy", *group}
-    if (
-        commit in RELEASED[RELEASED.index(LAST_WITH_SHARED_PROXY) :]
-    ):  # The program has moved since the first releases.
-        cluster.on("w1", _RENEW_NOW, seconds=180)
-        assert cluster.on("w1", *read_proxy) != before
+    assert {attribute.rfc4514_string() for attribute in subject} == {
+        "CN=system:kube-proxy",
+        "O=system:kube-proxy:w1",
+    }
+    cluster.on("w1", _RENEW_NOW, seconds=180)
+    assert cluster.on("w1", *read_proxy) != before

@@ -221,16 +221,14 @@ def test_rollback_reverts_the_proxy_of_containerd_and_marks_it_for_a_restart(mac
     assert (config.stat().st_mtime > 0) == (old != new)
 
 
-def test_rollback_keeps_the_proxy_if_the_upgrade_did_not_record_it(machine_root):
-    saved = f"{releases.ROOT}/releases/1"
-    for path in (UNIT, CONFIG, releases.MARK):
-        write(machine_root, f"{saved}/files{path}", read(machine_root, path))
-    set_proxy(machine_root, "a")
-    assert rollback.restore_saved_files(f"{machine_root}{saved}", machine_root) == ([], [])
-
-
 def test_revert_of_an_upgrade_never_goes_back_to_an_even_older_release(monkeypatch):
-    monkeypatch.setattr(releases, "current_release", lambda: "0.6.0")
-    monkeypatch.setattr(releases, "saved_release_names", lambda: ["0.5.0"])
-    assert not rollback.run({"units": [], "release": "0.6.0"}, True)["changed"]
-    assert rollback.run({"units": [], "release": "0.5.0"}, True)["changed"]
+    monkeypatch.setattr(releases, "current_release", lambda: "0.8.0")
+    monkeypatch.setattr(releases, "saved_release_names", lambda: ["0.7.0"])
+    assert not rollback.run({"units": [], "release": "0.8.0"}, True)["changed"]
+    assert rollback.run({"units": [], "release": "0.7.0"}, True)["changed"]
+
+
+def test_machine_refuses_to_return_to_a_release_before_0_7(monkeypatch) -> None:
+    monkeypatch.setattr(releases, "saved_release_names", lambda: ["0.6.0+1a2b3c4d"])
+    with pytest.raises(rollback.Failure, match=r"older than 0\.7\.0"):
+        rollback.run({"units": []}, True)

@@ -86,9 +86,7 @@ def test_version_of_a_running_program_is_reported(root, tmp_path):
     assert installed.parse(lines) == {"etcd": installed.Program("3.5.33", from_archive=True)}
 
 
-def test_rollback_is_refused_if_an_earlier_release_has_pruned_the_saved_services(
-    install, root, tmp_path, monkeypatch
-):
+def test_rollback_is_refused_if_the_saved_services_are_missing(install, root, tmp_path, monkeypatch):
     install("1")
     releases.save_release("1", str(tmp_path))
     install("2")

@@ -11,7 +11,7 @@ from kubeforge.software.bundle import release
 from kubeforge.state import local as states
 from tests.unit.kubeforge import inventories
 
-OLD, NEW, NEXT = "0.6.0+00000000", "0.7.0+11111111", "0.8.0+22222222"
+OLD, NEW, NEXT = "0.7.0+00000000", "0.8.0+11111111", "0.9.0+22222222"
 MIGRATION = model.Migration(kind="pod_cidr", phase="move", step="move", other={})
 
 
@@ -28,7 +28,7 @@ def roll_back_after(tmp_path, monkeypatch):
         monkeypatch.setattr(release, "release_name", lambda: NEW)
         lasting_changes.record(inventory, state, {inventory.machines[0].name: fact}, moving)
         monkeypatch.setattr(release, "release_name", lambda: now)
-        rollback.refuse_unsupported_settings(inventory, state, rollback.Rollback(now=now, to=to, waves=()))
+        rollback.refuse_unsupported(state, rollback.Rollback(now=now, to=to, waves=()))
 
     return roll_back
 
@@ -54,4 +54,4 @@ def test_rollback_goes_ahead_if_the_saved_release_has_the_present_values(roll_ba
     roll_back_after()
     roll_back_after(migration=MIGRATION, former="")
     roll_back_after(migration=MIGRATION, now=NEXT, to=NEW)
-    roll_back_after(now="0.9.0+33333333", to=NEXT)
+    roll_back_after(now="0.10.0+33333333", to=NEXT)

@@ -106,3 +106,14 @@ def test_rollback_checks_first_and_uncordons_last(monkeypatch):
     monkeypatch.setattr(rollback.gateway_ports, "roll_back", lambda _: steps.append("ports"))
     rollback.run(None, None, rollback.Rollback(now="2", to="1", waves=(Wave("workers", ("w1",)),)), None)
     assert steps == ["--check --limit control_plane,w1", "--limit w1 --extra-vars", "ports", "uncordon"]
+
+
+@pytest.mark.parametrize("old", ["0.1.0", "0.6.0+1a2b3c4d"])
+def test_no_machine_returns_to_a_release_before_0_7(old, monkeypatch):
+    monkeypatch.setattr(rollback.converge, "play", lambda *_, **__: pytest.fail("a machine was changed"))
+    wave = Wave("workers", ("w1",))
+    with pytest.raises(errors.StateError, match=r"older than 0\.7\.0") as refused:
+        rollback.refuse_unsupported(None, rollback.Rollback(now="0.8.0", to=old, waves=(wave,)))
+    assert old in refused.value.message and "restore a backup" in refused.value.hint
+    with pytest.raises(errors.ConvergeError, match=r"older than 0\.7\.0"):
+        rollback.revert_wave(None, None, {"w1": old}, print, wave)

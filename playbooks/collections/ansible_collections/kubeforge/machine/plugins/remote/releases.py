@@ -24,8 +24,6 @@ CONTAINERD_PROXY = (
     "/etc/kubeforge/containerd-proxy.env",
     "/etc/systemd/system/containerd.service.d/kubeforge-proxy.conf",
 )
-PROXY_RECORDED = "proxy-recorded"
-"""A file in a saved release whose `files` cover CONTAINERD_PROXY. Upgrades before 0.5.0 left those out."""
 WRITTEN = (
     *CONTAINERD_PROXY,
     "/etc/systemd/system/*.service",
@@ -119,7 +117,6 @@ def save_release(name: str, top: str = "") -> None:
             copy_file(f"{top}{path}", f"{partial_path}/files{path}")
         if os.path.islink(f"{top}{ROOT}/venv"):
             os.symlink(os.readlink(f"{top}{ROOT}/venv"), f"{partial_path}/venv")
-        atomic_write.write(f"{partial_path}/{PROXY_RECORDED}", b"", mode=0o600)
         os.rename(partial_path, f"{directory}/{name}")
     delete_saved_releases(
         *(other_release for other_release in os.listdir(directory) if other_release != name), top=top

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
@@ -80,8 +81,6 @@ def restore_saved_files(place: str, top: str = "") -> tuple[list[str], list[str]
         if f"ExecStart={health.THIRD_PARTY}" in read_text_or_empty(f"{top}{UNITS}{name}.service")
         for path in (f"{UNITS}{name}.service", *READS[name])
     }
-    if not os.path.exists(f"{place}/{releases.PROXY_RECORDED}"):
-        retained_paths.update(releases.CONTAINERD_PROXY)
     changed_paths = sorted(
         path
         for path in saved_paths - retained_paths
@@ -148,6 +147,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         return {"changed": False, "release": current_release}
     # During an unfinished upgrade, the saved release is the one still recorded as current.
     name = names[0]
+    if re.match(r"0\.[1-6]\.", name):
+        raise Failure(f"cannot roll back to {name}, because it is older than 0.7.0; stay on this release")
     release_dir = f"{releases.ROOT}/releases/{name}"
     if EMBEDDED in read_text_or_empty(
         f"{release_dir}/files{API_SERVER}"
@@ -156,7 +157,6 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             f"the data has moved to etcd since release {name}, which would use its outdated SQLite data"
         )
     services = os.readlink(f"{release_dir}/venv") if os.path.islink(f"{release_dir}/venv") else ""
-    # Up to 0.6.0, an upgrade pruned them if /opt was a symlink.
     if services and not os.path.exists(f"{services}/pyvenv.cfg"):
         raise Failure(
             f"the services of release {name} are missing in {services}, so this machine cannot return "
