@@ -79,7 +79,7 @@ def forget(state: states.ClusterState) -> None:
 
 
 def read(state: states.ClusterState) -> Record | None:
-    """Return the record, unless release 0.6 made the last change. `up` replaces a damaged one."""
+    """Return the record, if there is one. `up` replaces a damaged one."""
     with contextlib.suppress(errors.StateError):
         return journal.read_record(_path(state), Record)
     return None

@@ -2,9 +2,8 @@
 
 It is part of the shared state. Work is recorded before its first change and dropped after its last one.
 
-Release 0.6 must be able to take over after a rollback, and its own work must continue here. Migrations,
-adoptions and rotations are therefore read from the files in which both releases keep their steps. The other
-entries are in `ClusterState.journal_dir`. Cordons are recorded on their Nodes; see `builtin_objects.cordons`.
+Migrations, adoptions and rotations are read from the files in which they keep their steps. The other entries
+are in `ClusterState.journal_dir`. Cordons are recorded on their Nodes; see `workloads.cordons`.
 """
 
 import contextlib
@@ -141,12 +140,9 @@ def entries(state: states.ClusterState, kind: str) -> list[Entry]:
             return []
         subject = "".join(describe_change(change.old, change.new) for change in record.changes[:1])
         return [Entry(kind=kind, subject=f"the change of {subject}", progress=f"step {record.step}")]
+    if kind == ROLLOUT and state.old_rollout_file.exists():
+        return [Entry(kind=kind, subject="a rollout of KubeForge 0.6 or earlier", command="KubeForge 0.7.0")]
     entry = read_record(_entry_path(state, kind), Entry)
-    if not entry and kind == ROLLOUT and _rollout_record_path(state).exists():
-        text, _, command = _rollout_record_path(state).read_text().rpartition(". Continue it with: ")
-        subject, _, progress = text.partition(" was interrupted or is still running ")
-        subject = subject[:1].lower() + subject[1:]
-        entry = Entry(kind=kind, subject=subject, command=command, progress=progress.strip("()"))
     return [entry] if entry else []
 
 
@@ -178,13 +174,20 @@ def _rotating_keys(state: states.ClusterState) -> Iterator[str]:
 
 
 def has_old_encryption_keys(state: states.ClusterState) -> bool:
-    """Return whether a rotation or an adoption has left several keys. Release 0.6 does not record which."""
+    """Return whether a rotation or an adoption has left several keys."""
     path = state.pki_dir / "encryption.key"
     return path.exists() and len(path.read_bytes().strip().splitlines()) > 1
 
 
 def require_allowed(state: states.ClusterState, command: str) -> None:
     """Raise errors.StateError if `command` has to wait for unfinished work."""
+    if command not in ("backup", "doctor", "state") and state.old_rollout_file.exists():
+        raise errors.StateError(
+            "KubeForge 0.6 or earlier has left a rollout unfinished, which this release cannot continue: "
+            + state.old_rollout_file.read_text().strip(),
+            hint="run that command with the release that began it, or with 0.7.0; if another admin host has "
+            f"finished it, delete {state.old_rollout_file}",
+        )
     for kind in _WAITS_FOR.get(command, (ADOPTION,)):
         if kind == ADOPTION:
             state.require_no_open_adoption()
@@ -262,17 +265,6 @@ def record_unfinished_rollout(
     write(state, msgspec.structs.replace(entry, progress=progress), shares=has_stopped)
 
 
-def _rollout_record_path(state: states.ClusterState) -> Path:
-    """Release 0.6 keeps a sentence about its rollout here, and does not share it."""
-    return state.root / "unfinished-rollout"
-
-
 def clear_unfinished_rollout(state: states.ClusterState) -> None:
-    _rollout_record_path(state).unlink(missing_ok=True)
     if finish(state, ROLLOUT):
         share(state)
-
-
-def describe_unfinished_rollout(state: states.ClusterState) -> str:
-    """Return the description of an unfinished rollout, or an empty string."""
-    return "".join(map(str, entries(state, ROLLOUT)))

@@ -161,12 +161,13 @@ class ClusterState:
 
     @property
     def journal_dir(self) -> Path:
-        """The records of `kubeforge.state.journal` and `kubeforge.inventory.applied`.
-
-        Release 0.6 takes it for a former machine's directory. It therefore shares it like this release does,
-        and deletes it when it applies an inventory, which is when the records would become wrong.
-        """
+        """The records of `kubeforge.state.journal` and `kubeforge.inventory.applied`."""
         return self.machines_dir / "_journal"
+
+    @property
+    def old_rollout_file(self) -> Path:
+        """Describes a rollout that release 0.6 or an earlier one has not finished on this admin host."""
+        return self.root / "unfinished-rollout"
 
     @property
     def bundle_dir(self) -> Path:

@@ -14,24 +14,22 @@ def has_shared_proxy(commit: str) -> bool:
     return RELEASED.index(commit) <= RELEASED.index(LAST_WITH_SHARED_PROXY)
 
 
-def install_release(commit: str, directory: Path, *packages: str) -> list[str]:
-    """Returns the release's `kubeforge` command. Its environment also gets `packages`."""
+def unpack_release(commit: str, directory: Path) -> None:
     archive = directory / "released.tar"
     result = run("git", "-C", REPOSITORY, "archive", f"--output={archive}", commit, expect=None)
     assert result.returncode == 0, f"{result.stderr.strip()}; in a shallow clone run: git fetch --unshallow"
     run("tar", "--extract", f"--file={archive}", f"--directory={directory}")
+
+
+def install_release(commit: str, directory: Path) -> list[str]:
+    """Returns the release's `kubeforge` command."""
+    unpack_release(commit, directory)
     uv = REPOSITORY / ".venv/bin/uv"
     run(uv, "venv", "--quiet", "--python", "/usr/bin/python3", directory / "venv")
     python, overrides = directory / "venv/bin/python", directory / "scripts/overrides.txt"
     install = ("pip", "install", "--quiet", "--python", python, "--overrides", overrides, "-e", directory)
     # The first two releases do not pin their indirect dependencies.
     constraints = directory / "scripts/constraints.txt"
-    run(
-        uv,
-        *install,
-        *packages,
-        *(("--constraints", constraints) if constraints.exists() else ()),
-        seconds=300,
-    )
+    run(uv, *install, *(("--constraints", constraints) if constraints.exists() else ()), seconds=300)
     # PYTHONPATH could make it run this checkout's code.
     return ["env", "--unset=PYTHONPATH", str(directory / "venv/bin/kubeforge")]

@@ -137,8 +137,7 @@ def _roll_back(params: dict[str, Any], check: bool) -> dict[str, Any]:
 
 def _reset(params: dict[str, Any], check: bool) -> dict[str, Any]:
     directories = [f"/{name}" for name in ("etc", "opt", "run", "var")]
-    if without_kept := getattr(MODULES["reset"], "without_kept", None):  # Older releases share this file.
-        directories = without_kept(directories, [*params["kept"], "/var/backups"])
+    directories = MODULES["reset"].without_kept(directories, [*params["kept"], "/var/backups"])
     for path in map(Path, directories):
         shutil.rmtree(path, ignore_errors=True) if path.is_dir() else path.unlink(missing_ok=True)
     _here.machine.create()

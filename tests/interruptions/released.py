@@ -1,28 +1,29 @@
-"""Release 0.6.0 from this repository's history, as an installer of the same machines and cluster."""
+"""Release 0.7.0 from this repository's history, as an installer of the same machines and cluster."""
 
 import os
 import pickle
 import subprocess
+import sys
 from pathlib import Path
 
-from tests.e2e.released import install_release
+from tests.e2e.released import unpack_release
 from tests.interruptions import effects
 
-COMMIT, NAME = "5f9ca18b", "0.6.0+00000000"
-"""The last release without the journal, and the name that its machines report."""
+COMMIT, NAME = "d0d2644a", "0.7.0+00000000"
+"""The release, and the name that its machines report."""
 
 
 class Installer:
-    """Installs the release with its own libraries in `directory`, which also has its rendered playbooks."""
+    """Unpacks the release in `directory`, which also has its rendered playbooks. It uses our libraries."""
 
     def __init__(self, directory: Path) -> None:
         self.cache, source = directory / "cache", directory / "source"
         if not self.cache.exists():
             source.mkdir(parents=True, exist_ok=True)
-            install_release(COMMIT, source, "pytest")
+            unpack_release(COMMIT, source)
             self.cache.mkdir()
         self._process = subprocess.Popen(
-            [source / "venv/bin/python", "-P", Path(__file__).with_name("released_installer.py")],
+            [sys.executable, "-P", Path(__file__).with_name("released_installer.py")],
             cwd=source,
             env=os.environ | {"PYTHONPATH": f"{source}:{source}/playbooks/collections"},
             stdin=subprocess.PIPE,

@@ -3,32 +3,16 @@
 `released.py` starts this in the release's source tree, and sends it requests. It forks for each of them.
 """
 
-from __future__ import annotations
-
-import importlib.util
 import os
 import pickle
-import sys
 from pathlib import Path
 
 import kubeforge
-from tests import interruptions
-
-
-def use_current_module(name: str) -> None:
-    path = Path(__file__).with_name(f"{name}.py")
-    spec = importlib.util.spec_from_file_location(f"tests.interruptions.{name}", path)
-    sys.modules[spec.name] = module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    setattr(interruptions, name, module)
+from tests.interruptions import effects, installer, processes
 
 
 def serve() -> None:
     assert Path(kubeforge.__file__).is_relative_to(Path.cwd()), kubeforge.__file__
-    # Both sides have to name the writes in the same way. Its own stand-ins cannot run `plan` and `rollback`.
-    for name in ("points", "effects", "programs", "playbooks"):
-        use_current_module(name)
-    from tests.interruptions import effects, installer, processes
 
     def run(output: Path, log: Path, pending: effects.Interruptions | None, arguments: tuple) -> int:
         pid = processes.start(lambda: installer.run(*arguments, effects.Effects(log, pending)), output)

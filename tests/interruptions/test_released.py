@@ -1,4 +1,4 @@
-"""The code of 0.6.0 installs the cluster and is killed, and this one continues. And back again."""
+"""The code of 0.7.0 installs the cluster and is killed, and this one continues. And back again."""
 
 import contextlib
 import json
@@ -14,11 +14,7 @@ from tests.interruptions.sites import run_with_output
 pytestmark = pytest.mark.tier3
 IDENTITY = "etc/kubeforge/machine.json"
 RESTORE = OPERATIONS["restore"]
-OLDER_OPERATIONS = OPERATIONS | {
-    "upgrade": Operation(release="0.6.0+11111111"),
-    # That release stops the pods that have changed since the backup.
-    "restore": RESTORE._replace(preparation=RESTORE.preparation[:-1]),
-}
+OLDER_OPERATIONS = OPERATIONS | {"upgrade": Operation(release="0.7.0+11111111")}
 
 
 @pytest.fixture(scope="module")
@@ -61,13 +57,12 @@ def end_state(harness, site):
         ("service-cidr", "api PUT /api/v1/namespaces/shop/services/gitops #1", "new", "up"),
         ("rotate-ca", "cp1 unit kube-apiserver #2", "new", "rotate ca"),
         ("rotate-service-accounts", "state write pki/sa.key #1", "same", "rotate service-accounts"),
-        # That release keeps no record of these. See docs/upgrade-notes.md.
-        ("rotate-encryption", "cp1 unit kube-apiserver #2", "new", ""),
-        ("remove", "w2 reset #1", "new", ""),
-        ("restore", "cp1 datastore switch #1", "same", ""),
+        ("rotate-encryption", "cp1 unit kube-apiserver #2", "new", "rotate encryption"),
+        ("remove", "w2 reset #1", "new", "remove w2"),
+        ("restore", "cp1 datastore switch #1", "same", "restore {directory}/backup.tar"),
     ],
 )
-def test_killed_operation_of_release_0_6_ends_as_if_it_had_finished(
+def test_killed_operation_of_release_0_7_ends_as_if_it_had_finished(
     older, operation, point, admin_host, named
 ):
     with older.site(OLDER_OPERATIONS[operation]) as site:
@@ -83,7 +78,7 @@ def test_killed_operation_of_release_0_6_ends_as_if_it_had_finished(
         use_this_release(site)
         if admin_host == "new":
             site.replace_admin_host()
-        assert unfinished_commands(site) == [f"kubeforge {named}"] * bool(named)
+        assert unfinished_commands(site) == [f"kubeforge {named.format(directory=site.directory)}"]
         assert site.run("plan").code == 2, site.output()
         succeed(site, *dict.fromkeys((site.operation.command, "up", "status")))
         found = end_state(older, site)
@@ -104,7 +99,7 @@ def test_killed_operation_of_release_0_6_ends_as_if_it_had_finished(
     ],
     ids=["rollback", "killed-upgrade", "killed-rollback", "killed-removal"],
 )
-def test_release_0_6_takes_the_cluster_back_from_the_state_that_this_one_has_shared(older, commands):
+def test_release_0_7_takes_the_cluster_back_from_the_state_that_this_one_has_shared(older, commands):
     with older.site(Operation()) as site:
         expected = end_state(older, site)
         use_this_release(site)
@@ -158,12 +153,3 @@ def test_rollback_leaves_no_killed_rollout_that_would_bring_this_releases_files_
         succeed(site, "status")
         code, output = run_with_output(site, "up")
         assert code == 0 and "changed: Revert the last rollout" not in output, output
-
-
-def test_node_whose_removal_release_0_6_began_joins_again_and_stays_cordoned(older):
-    with older.site(Operation()) as site:
-        site.kill_after("remove w2 --yes", "api POST /api/v1/namespaces/kube-system/configmaps")
-        use_this_release(site)
-        succeed(site, "up", "status")
-        nodes = [obj for obj in site.cluster.objects() if obj["kind"] == "Node"]
-        assert [node["metadata"]["name"] for node in nodes if node["spec"].get("unschedulable")] == ["w2"]

@@ -41,7 +41,7 @@ def has_edits(site):
 
 
 def forget_applied_inventory(site):
-    """Release 0.6 deletes this directory when it applies an inventory."""
+    """A cluster that release 0.6 or an earlier one has installed lacks this directory."""
     shutil.rmtree(site.state.journal_dir)
 
 

@@ -24,6 +24,10 @@ from tests.support.waiting import eventually
 from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 
+def unfinished_rollout(state):
+    return "".join(map(str, journal.entries(state, journal.ROLLOUT)))
+
+
 def ignore_progress(machine: str, text: str) -> None:
     """A progress callback that does nothing."""
 
@@ -236,7 +240,7 @@ def test_unhealthy_running_service_stops_rollout_but_not_rollback(
         machines.roll_out(break_proxy)
     assert "dial: refused" in raised.value.message
     assert "kubeforge logs -m w1 -u kube-proxy; the previous configuration is restored" in raised.value.hint
-    assert (machines.changed, machines.reverted, journal.describe_unfinished_rollout(state)) == (
+    assert (machines.changed, machines.reverted, unfinished_rollout(state)) == (
         ["w1"],
         ["w1"],
         "",
@@ -245,13 +249,10 @@ def test_unhealthy_running_service_stops_rollout_but_not_rollback(
     # w1 is still broken, and a rollout may be what repairs it.
     with pytest.raises(errors.VerifyError, match="kube-proxy on w2"):
         machines.roll_out(break_proxy)
-    assert (
-        "(done: w1; remaining: w2, w3). Continue it with: kubeforge up"
-        in journal.describe_unfinished_rollout(state)
-    )
+    assert "(done: w1; remaining: w2, w3). Continue it with: kubeforge up" in unfinished_rollout(state)
 
     machines.roll_out(break_proxy, strict=False)
-    assert (machines.reverted, journal.describe_unfinished_rollout(state)) == (["w1", "w2"], "")
+    assert (machines.reverted, unfinished_rollout(state)) == (["w1", "w2"], "")
 
 
 def test_wave_is_committed_only_after_it_has_passed_its_checks(machines: Machines) -> None:

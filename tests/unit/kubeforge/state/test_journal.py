@@ -1,4 +1,4 @@
-"""The journal reads what release 0.6 leaves, and decides which command waits for which work."""
+"""The journal finds unfinished work, and decides which command waits for which work."""
 
 import pytest
 
@@ -15,6 +15,7 @@ ROLLOUT = (
     "The rollback to 0.5.0 was interrupted or is still running (done: w1; remaining: cp1). "
     "Continue it with: kubeforge rollback"
 )
+ROLLOUT_ENTRY = '{"kind": "rollout", "subject": "the rollback", "command": "kubeforge rollback"}'
 ALL_KEYS = ("ca-next.pem", "etcd/ca-next.pem", "front-proxy-ca-next.pem", "sa-old.key")
 TWO_KEYS = encryption.write([encryption.generate_key(), encryption.generate_key("key2")])
 
@@ -37,7 +38,7 @@ def write(state, files):
         ({}, []),
         ({"migration.json": MIGRATION}, ["up"]),
         ({"adoption.json": ADOPTION}, ["adopt"]),
-        ({"unfinished-rollout": ROLLOUT}, ["rollback"]),
+        ({"files/_journal/rollout.json": ROLLOUT_ENTRY}, ["rollback"]),
         ({"pki/ca-next.pem": ""}, ["rotate ca"]),
         ({"pki/etcd/ca-removed.pem": ""}, ["rotate etcd-ca"]),
         ({"pki/forgetting": "front-proxy-ca"}, ["rotate front-proxy-ca"]),
@@ -47,7 +48,7 @@ def write(state, files):
         ({"pki/forgetting": "all", "pki/ca-removed.pem": ""}, ["rotate all"]),
     ],
 )
-def test_work_that_release_0_6_left_unfinished_is_found(state, files, commands):
+def test_unfinished_work_is_found(state, files, commands):
     write(state, files)
     assert [entry.command.removeprefix("kubeforge ") for entry in journal.read(state)] == commands
 
@@ -62,11 +63,14 @@ def test_several_encryption_keys_are_a_rotation_only_if_one_has_begun(state):
     assert not journal.has_old_encryption_keys(state) and journal.read(state) == ()
 
 
-def test_rollout_of_release_0_6_keeps_its_description_until_it_is_finished(state):
+@pytest.mark.parametrize("command", ["up", "plan", "rollback", "rotate", "remove", "restore"])
+def test_unfinished_rollout_of_release_0_6_is_refused_by_name(state, command):
     write(state, {"unfinished-rollout": ROLLOUT})
-    assert journal.describe_unfinished_rollout(state) == ROLLOUT
-    journal.clear_unfinished_rollout(state)
-    assert journal.read(state) == ()
+    with pytest.raises(errors.StateError, match=r"KubeForge 0\.6 or earlier") as refused:
+        journal.require_allowed(state, command)
+    assert ROLLOUT in refused.value.message and "with 0.7.0" in refused.value.hint
+    assert "KubeForge 0.6 or earlier" in str(*journal.read(state))
+    journal.require_allowed(state, "backup")
 
 
 def test_rollout_within_a_rotation_is_continued_by_the_rotation(state):
@@ -75,7 +79,7 @@ def test_rollout_within_a_rotation_is_continued_by_the_rotation(state):
     assert [entry.kind for entry in journal.read(state)] == [journal.ROTATION]
 
 
-def test_entries_are_archived_where_release_0_6_keeps_them_and_cannot_make_the_copies_diverge(state):
+def test_entries_are_archived_and_cannot_make_the_copies_diverge(state):
     before = archive.read_files(state, sealed=False)
     journal.record_removal(state, ["w1"])
     after = archive.read_files(state, sealed=False)
@@ -99,7 +103,7 @@ def test_rollout_is_published_at_its_start_and_end_but_not_for_each_wave(state):
     [
         ({"migration.json": MIGRATION}, {"rotate", "rollback", "doctor"}),
         ({"adoption.json": ADOPTION}, {"up", "rotate", "rollback", "restore", "remove"}),
-        ({"unfinished-rollout": ROLLOUT}, {journal.NEW_ROTATION}),
+        ({"files/_journal/rollout.json": ROLLOUT_ENTRY}, {journal.NEW_ROTATION}),
         ({"pki/ca-next.pem": ""}, set()),
     ],
 )
