@@ -78,7 +78,7 @@ def test_names_in_manual_exist_in_code() -> None:
         ("`UNSUPPORTED_CONTROLLERS`", "`_WITHOUT_EFFECT`"),
         ("`bounded_cache()`", "`webhook_is_away()`"),
         ("`cli/main.py`", "`cli/missing.py`"),
-        ("`kubeforge/state/`", "`kubeforge/watch/`"),
+        ("`kubeforge/state/`", "`kubeforge/missing/`"),
         ("`tests/tiers.py::tier_of`", "`tests/tiers.py::missing`"),
         ("`kubeforge.dev.launch.Options(nodes=3)`", "`kubeforge.dev.launch.Missing(nodes=3)`"),
         ("`kubeforge.state.encryption`", "`kubeforge.sealing`"),
